@@ -1,5 +1,5 @@
-//! The protobuf codec of the generated gRPC clients and servers. It produces the same bytes as tonic's default codec, but starts
-//! each call with smaller buffers and encodes faster.
+//! The protobuf codec of the generated gRPC clients and servers. It produces the same bytes as tonic's
+//! default codec, but starts each call with smaller buffers and encodes faster.
 
 use std::marker::PhantomData;
 
@@ -11,11 +11,13 @@ use tonic::{
 };
 use tonic_prost::ProstDecoder;
 
-/// The initial size of a call's send and receive buffers, enough for a permit request or its response. With tonic's default of
-/// 8 KiB, the buffers are most of a call's memory, and hundreds of concurrent calls overflow the CPU caches.
+/// The initial size of a call's send and receive buffers, enough for a permit request or its response. With
+/// tonic's default of 8 KiB, the buffers are most of a call's memory, and hundreds of concurrent calls
+/// overflow the CPU caches.
 const INITIAL_BUFFER_BYTES: usize = 256;
 
-/// A stream batches the messages that are ready, and sends the batch once it reaches this size. This is tonic's default.
+/// A stream batches the messages that are ready, and sends the batch once it reaches this size. This is
+/// tonic's default.
 const STREAM_BATCH_BYTES: usize = 32 << 10;
 
 /// A codec that encodes messages of type `T` and decodes messages of type `U`.
@@ -42,8 +44,9 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for SmallBuffer
     }
 }
 
-/// Encodes each message into a temporary `Vec`, and then copies it to tonic's buffer. Encoding directly into that buffer is
-/// slower, because prost writes numbers byte by byte and the buffer calls `memcpy` for each write.
+/// Encodes each message into a temporary `Vec`, and then copies it to tonic's buffer. Encoding directly into
+/// that buffer is slower, because prost writes numbers byte by byte and the buffer calls `memcpy` for each
+/// write.
 pub struct VecEncoder<T> {
     /// The length of the previous message, which is the initial capacity for the next message.
     last_length: usize,

@@ -1,5 +1,5 @@
-//! Checks the dependencies between the workspace's crates. A crate's directory decides its group, and each group may depend
-//! only on certain other groups.
+//! Checks the dependencies between the workspace's crates. A crate's directory decides its group, and each
+//! group may depend only on certain other groups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! Collects the imports between the modules of a crate. Ignores tests, and paths inside the arguments of macros.
+//! Collects the imports between the modules of a crate. Ignores tests, and paths inside the arguments of
+//! macros.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,8 @@ struct ImportCollector {
     reexports: BTreeMap<String, ItemPath>,
 }
 
-/// Returns the imports of the library in this directory. A name that the crate's root re-exports resolves to its origin.
+/// Returns the imports of the library in this directory. A name that the crate's root re-exports resolves to
+/// its origin.
 pub fn of_crate(directory: &Path) -> Vec<Import> {
     let src_directory = directory.join("src");
     let mut collector = ImportCollector {

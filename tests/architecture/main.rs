@@ -1,4 +1,5 @@
-//! Checks that dependencies point one way: between the crates of the workspace, and between the modules of a crate.
+//! Checks that dependencies point one way: between the crates of the workspace, and between the modules of a
+//! crate.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 

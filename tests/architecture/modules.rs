@@ -1,4 +1,5 @@
-//! Checks that the top-level modules of a crate have no circular imports, so that they can be read in dependency order.
+//! Checks that the top-level modules of a crate have no circular imports, so that they can be read in
+//! dependency order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,8 @@ use crate::{
     repository_root,
 };
 
-/// Returns the submodules of `parent` that are part of an import cycle. An empty `parent` means the crate's root.
+/// Returns the submodules of `parent` that are part of an import cycle. An empty `parent` means the crate's
+/// root.
 fn modules_in_cycles<'a>(imports: &'a [Import], parent: &[&str]) -> Vec<&'a str> {
     let submodule_containing = |path: &'a [String]| {
         let name = path.get(parent.len())?;

@@ -1,5 +1,5 @@
-//! Tests compatibility with released versions: their programs, scripts, dashboards, files and data must keep working.
-//! Each version has a directory here, which holds only its additions to the previous version.
+//! Tests compatibility with released versions: their programs, scripts, dashboards, files and data must keep
+//! working. Each version has a directory here, which holds only its additions to the previous version.
 //!
 //! | in `VERSION/` | content | test |
 //! |---|---|---|
@@ -13,18 +13,18 @@
 //! | `examples/*.py`, `*.mjs`, `*.mts` | programs whose types are checked; `worker` also runs, with the released client and with today's | `tests/interfaces/test_released_clients.py`, and `mypy` in `.ci/run` |
 //! | `examples/*.rs` | programs for the Rust client; `everything.rs` uses its whole public API | this file |
 //!
-//! The Rust programs are compiled but never run: the build fails if a function that they call was removed or changed its signature.
-//! This command runs most of the other tests, and lists anything that was removed:
+//! The Rust programs are compiled but never run: the build fails if a function that they call was removed or
+//! changed its signature. This command runs most of the other tests, and lists anything that was removed:
 //!
 //! ```sh
 //! tests/interfaces/run test_released_surface.py test_released_data.py test_released_clients.py
 //! ```
 //!
-//! **Removing anything that these files list is a breaking change.** If a line was wrong in the release, delete it here and
-//! say why in the commit.
+//! **Removing anything that these files list is a breaking change.** If a line was wrong in the release,
+//! delete it here and say why in the commit.
 //!
-//! The released servers are not here: build them from the commits in `commits.txt`. This command upgrades a cluster of the last
-//! release under load, and downgrades it again:
+//! The released servers are not here: build them from the commits in `commits.txt`. This command upgrades a
+//! cluster of the last release under load, and downgrades it again:
 //!
 //! ```sh
 //! tests/released/upgrade

@@ -1,7 +1,8 @@
-//! Writes the Rust types of the `.proto` files into the directory that its argument names. `just proto` runs it.
+//! Writes the Rust types of the `.proto` files into the directory that its argument names. `just proto` runs
+//! it.
 //!
-//! The result is committed as `proto/src/generated`, so that users need not build a protobuf compiler. CI checks
-//! that it is current.
+//! The result is committed as `proto/src/generated`, so that users need not build a protobuf compiler. CI
+//! checks that it is current.
 
 use std::{env, error::Error, fs, path::PathBuf};
 

@@ -1,5 +1,6 @@
-//! Lets the conformance tests drive the Rust client. This program reads commands from its standard input, one JSON object per line,
-//! executes them with the client, and prints the outcome of each. ../src/lib.rs describes the protocol.
+//! Lets the conformance tests drive the Rust client. This program reads commands from its standard input, one
+//! JSON object per line, executes them with the client, and prints the outcome of each. ../src/lib.rs
+//! describes the protocol.
 
 use std::{
     collections::BTreeMap,
@@ -224,7 +225,8 @@ impl Adapter {
         }
     }
 
-    /// Calls the vendor through `Limiter::call`, and includes the response body in the feedback to the cluster.
+    /// Calls the vendor through `Limiter::call`, and includes the response body in the feedback to the
+    /// cluster.
     async fn call_and_report_body(&self, client: &Client, command: &Command) -> CommandResult {
         let send = async |_| {
             let response = command.request(&self.http).send().await?;
@@ -303,8 +305,9 @@ impl Command {
         request
     }
 
-    /// Consumes the response as the command asks. The header `tollgate-source` marks a response that comes from Tollgate instead of
-    /// the vendor. The command then ends with the status and that source, as in `429 from client`.
+    /// Consumes the response as the command asks. The header `tollgate-source` marks a response that comes
+    /// from Tollgate instead of the vendor. The command then ends with the status and that source, as in
+    /// `429 from client`.
     async fn consume_response(&self, response: reqwest::Response) -> CommandResult {
         if let Some(source) = response.headers().get("tollgate-source") {
             let outcome = format!("{} from {}", response.status().as_u16(), source.to_str().map_err(failed)?);
@@ -323,7 +326,8 @@ impl Command {
     }
 }
 
-/// Keeps every thread of the runtime busy for `duration` in all: each spins for `busy`, pauses briefly, and spins again.
+/// Keeps every thread of the runtime busy for `duration` in all: each spins for `busy`, pauses briefly, and
+/// spins again.
 async fn keep_runtime_busy(duration: Duration, busy: Duration) {
     let deadline = Instant::now() + duration;
     let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -348,7 +352,8 @@ fn default_method() -> String {
     "GET".to_owned()
 }
 
-/// Converts a middleware error to a `Failure`. Like the next two functions, it yields `denied` only for a denied permit.
+/// Converts a middleware error to a `Failure`. Like the next two functions, it yields `denied` only for a
+/// denied permit.
 fn middleware_failure(error: reqwest_middleware::Error) -> Failure {
     match error {
         reqwest_middleware::Error::Middleware(error) => {

@@ -1,5 +1,6 @@
-//! The scenarios that every Tollgate client must pass. Each file in `scenarios/` is a claim about clients, with the [`Step`]s that
-//! test it against three real nodes and a vendor that refuses every call beyond its limits.
+//! The scenarios that every Tollgate client must pass. Each file in `scenarios/` is a claim about clients,
+//! with the [`Step`]s that test it against three real nodes and a vendor that refuses every call beyond its
+//! limits.
 //!
 //! ```sh
 //! cargo build
@@ -23,16 +24,17 @@
 //! * the vendor refuses nothing, unless it has a limit that the cluster does not know (`vendor_per_second`);
 //! * the vendor carries out no call twice, unless the call is `idempotent`.
 //!
-//! Scenarios that stop no node run concurrently on one cluster. A scenario that fails there runs again alone, and only that result
-//! counts. Client processes may open 1,024 files, the default on Linux.
+//! Scenarios that stop no node run concurrently on one cluster. A scenario that fails there runs again alone,
+//! and only that result counts. Client processes may open 1,024 files, the default on Linux.
 //!
-//! `known-failures.toml` lists what a client does not pass yet. Those scenarios are skipped, unless `SCENARIO` has the exact name
-//! of one.
+//! `known-failures.toml` lists what a client does not pass yet. Those scenarios are skipped, unless
+//! `SCENARIO` has the exact name of one.
 //!
 //! # Adapters
 //!
-//! An adapter is a small program that uses the public API of its client. It finds the nodes in `TOLLGATE_NODES`. Each line of its
-//! standard input is a command: a JSON object, which a scenario's `order` step supplies. Commands run concurrently:
+//! An adapter is a small program that uses the public API of its client. It finds the nodes in
+//! `TOLLGATE_NODES`. Each line of its standard input is a command: a JSON object, which a scenario's `order`
+//! step supplies. Commands run concurrently:
 //!
 //! | `do` | what the adapter does | `end` |
 //! |---|---|---|
@@ -64,14 +66,15 @@
 //! | `suspends` | the process sends itself SIGSTOP as soon as the command has ended, before it reports the end |
 //! | `give_up_after_ms` | the caller gives up after this time, as by dropping a future or cancelling a context; `end` is `given up` |
 //!
-//! When a command has ended, the adapter writes the line `{"id": …, "end": …, "why": …}`, with the command's `id` and the message of
-//! any error. If a client cannot carry out a command, `end` is `not in this language`, and the scenario is skipped. If a response
-//! has the header `tollgate-source`, `end` is the status and that header's value, as in `429 from client`.
+//! When a command has ended, the adapter writes the line `{"id": …, "end": …, "why": …}`, with the command's
+//! `id` and the message of any error. If a client cannot carry out a command, `end` is
+//! `not in this language`, and the scenario is skipped. If a response has the header `tollgate-source`, `end`
+//! is the status and that header's value, as in `429 from client`.
 //!
 //! An adapter also does this:
 //!
-//! * At the end of its standard input, it returns from `main` without closing the client. Only the Go adapter defers a close,
-//!   because nothing runs after `main` in Go.
+//! * At the end of its standard input, it returns from `main` without closing the client. Only the Go adapter
+//!   defers a close, because nothing runs after `main` in Go.
 //! * On SIGTERM, it closes the client and exits at once.
 //! * It collects garbage every second, so that forgotten permits are found soon.
 
@@ -97,12 +100,14 @@ pub struct Scenario {
     /// How long a permit holds its slot without a renewal.
     #[serde(default = "default_lease_ms")]
     pub lease_ms: u64,
-    /// How long a call without a response keeps its slot. Default: the cluster judges that by the calls that the vendor has served.
+    /// How long a call without a response keeps its slot. Default: the cluster judges that by the calls that
+    /// the vendor has served.
     pub unanswered_hold_ms: Option<u64>,
-    /// How many calls in any 4 s the resource and the vendor allow. Default: any number. A call may reach the vendor up to 1.5 s after
-    /// its permit was granted, so that busy machines can run this.
+    /// How many calls in any 4 s the resource and the vendor allow. Default: any number. A call may reach the
+    /// vendor up to 1.5 s after its permit was granted, so that busy machines can run this.
     pub per_window: Option<u64>,
-    /// How many calls of each named operation the resource allows in an hour. The vendor does not check these limits.
+    /// How many calls of each named operation the resource allows in an hour. The vendor does not check these
+    /// limits.
     #[serde(default)]
     pub per_hour: BTreeMap<String, u64>,
     /// The preset whose routes apply: the resource's `feedback.vendor`. Default: none.
@@ -111,7 +116,8 @@ pub struct Scenario {
     pub vendor_per_second: Option<u64>,
     /// How long the cluster remembers a permit without a slot. Default: the cluster's.
     pub settle_within_ms: Option<u64>,
-    /// The circuit opens for a minute when this percentage of at least 10 calls has failed. Default: the cluster's circuit breaker.
+    /// The circuit opens for a minute when this percentage of at least 10 calls has failed. Default: the
+    /// cluster's circuit breaker.
     pub circuit_failure_percent: Option<u32>,
     /// The steps, which run in sequence. Commands continue while later steps run.
     pub steps: Vec<Step>,
@@ -135,7 +141,8 @@ pub struct Expect {
     pub ended: Option<BTreeMap<String, u64>>,
     /// How many calls the vendor received and did not refuse.
     pub calls: Option<usize>,
-    /// The number of calls to the two broken pages: the one that always responds with 504, and the one that drops the connection.
+    /// The number of calls to the two broken pages: the one that always responds with 504, and the one that
+    /// drops the connection.
     pub bad_page_calls: Option<usize>,
     /// The most sockets that a process had open at the same time.
     pub sockets: Option<usize>,

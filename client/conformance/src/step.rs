@@ -1,12 +1,14 @@
-//! The steps of a conformance scenario, as they are written in `scenarios/*.toml`. Most steps control an adapter process, which runs
-//! the client under test and executes JSON commands, such as to call the mock vendor.
+//! The steps of a conformance scenario, as they are written in `scenarios/*.toml`. Most steps control an
+//! adapter process, which runs the client under test and executes JSON commands, such as to call the mock
+//! vendor.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// One step of a scenario. Processes of the client have numbers, 1 by default, and start with their first command.
+/// One step of a scenario. Processes of the client have numbers, 1 by default, and start with their first
+/// command.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Step {
@@ -24,8 +26,8 @@ pub enum Step {
         /// The maximum number of unfinished commands in the process. Default: no limit.
         #[serde(rename = "at_once")]
         max_in_flight: Option<usize>,
-        /// The command's JSON. The test adds `id` and `resource`. In `request_id`, `#` stands for the number of the command within
-        /// this step. `url` is the mock vendor's by default. It can also be:
+        /// The command's JSON. The test adds `id` and `resource`. In `request_id`, `#` stands for the number
+        /// of the command within this step. `url` is the mock vendor's by default. It can also be:
         ///
         /// * a path at the vendor, which begins with `/`;
         /// * `{bad_page}`: a page that always fails with 504;
@@ -33,7 +35,8 @@ pub enum Step {
         /// * `{dropping_page}`: a page that closes the connection without a response.
         #[serde(rename = "order")]
         command: Map<String, Value>,
-        /// Environment variables of the process, if this step starts it. The values may contain these placeholders:
+        /// Environment variables of the process, if this step starts it. The values may contain these
+        /// placeholders:
         ///
         /// * `{closed}`: an address where nothing listens;
         /// * `{vendor}`: the mock vendor's address;
@@ -46,8 +49,8 @@ pub enum Step {
         /// A text that the error message (`why`) of each of these commands must contain.
         #[serde(rename = "says")]
         error_contains: Option<String>,
-        /// By how many positions a command may finish early. With 2, the fifth command of this step may finish third, but not
-        /// second. Default: not checked.
+        /// By how many positions a command may finish early. With 2, the fifth command of this step may
+        /// finish third, but not second. Default: not checked.
         #[serde(rename = "overtakes")]
         max_reordering: Option<u64>,
     },
@@ -70,7 +73,8 @@ pub enum Step {
         /// The minimum number.
         requests: u64,
     },
-    /// Kills the leader with SIGKILL. If an earlier step killed a node, that node is restarted first, to keep a quorum.
+    /// Kills the leader with SIGKILL. If an earlier step killed a node, that node is restarted first, to keep
+    /// a quorum.
     KillLeader,
     /// Restarts the killed node. This also happens at the end of a scenario.
     RestartNode,
@@ -80,7 +84,8 @@ pub enum Step {
         #[serde(default = "first_process")]
         process: u64,
     },
-    /// Closes a process's standard input, so that it returns from its `main`. The next command starts it again.
+    /// Closes a process's standard input, so that it returns from its `main`. The next command starts it
+    /// again.
     EndProcess {
         /// The number of the process.
         #[serde(default = "first_process")]

@@ -28,8 +28,8 @@ use crate::{
     runtimes::Runtimes,
 };
 
-/// Makes a call as [`Limiter::call`] does. The function `work` may block. [`Limiter::timeout`] cannot interrupt it, so give your
-/// HTTP client a timeout.
+/// Makes a call as [`Limiter::call`] does. The function `work` may block. [`Limiter::timeout`] cannot
+/// interrupt it, so give your HTTP client a timeout.
 ///
 /// # Errors
 /// The same errors as [`Limiter::call`].
@@ -41,7 +41,8 @@ pub fn call<T: Observe, E: Observe>(
     wait(limiter.call(request, |permit| ready(work(&permit))))
 }
 
-/// Blocks until a future of this crate completes, as in `wait(client.acquire("hubspot/acme"))`. Do not call it in async code.
+/// Blocks until a future of this crate completes, as in `wait(client.acquire("hubspot/acme"))`. Do not call
+/// it in async code.
 pub fn wait<F: IntoFuture>(future: F) -> F::Output {
     // The future may use tokio's timers, which need a runtime.
     let _in_runtime = Runtimes::shared().control.enter();

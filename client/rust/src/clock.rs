@@ -7,8 +7,9 @@ use tokio::time::{Instant, sleep};
 /// How often a wait checks the clock. Polling is needed because timers stop while the machine is suspended.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An instant on two clocks: tokio's, which stops while the machine is suspended and which tests can pause, and the boot clock,
-/// which keeps running. Leases keep expiring during a suspend, so the larger of the two elapsed times is used.
+/// An instant on two clocks: tokio's, which stops while the machine is suspended and which tests can pause,
+/// and the boot clock, which keeps running. Leases keep expiring during a suspend, so the larger of the two
+/// elapsed times is used.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepAwareInstant {
     tokio_clock: Instant,

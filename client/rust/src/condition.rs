@@ -1,5 +1,5 @@
-//! The state of circuit breakers, which stop grants while a vendor fails, and of paces, which are temporarily reduced rates of
-//! grants. Denials and resources report both.
+//! The state of circuit breakers, which stop grants while a vendor fails, and of paces, which are temporarily
+//! reduced rates of grants. Denials and resources report both.
 
 use std::{fmt, time::Duration};
 
@@ -11,15 +11,16 @@ use crate::duration::{from_wire, to_wire};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CircuitStatus {
-    /// Whether the circuit is closed (permits are granted), open (none are) or half-open (only trial calls get permits).
+    /// Whether the circuit is closed (permits are granted), open (none are) or half-open (only trial calls
+    /// get permits).
     pub state: CircuitState,
-    /// If the circuit is open: the time until trial calls (probes) are let through. If it is half-open with all probes in flight:
-    /// the longest time until the first probe times out.
+    /// If the circuit is open: the time until trial calls (probes) are let through. If it is half-open with
+    /// all probes in flight: the longest time until the first probe times out.
     pub left: Option<Duration>,
     /// How many times the circuit has opened since it was last closed.
     pub times_opened: u32,
-    /// Failed vendor calls since the last success. While the circuit is not closed, this field, `calls` and `failures` keep the
-    /// values that they had when it opened.
+    /// Failed vendor calls since the last success. While the circuit is not closed, this field, `calls` and
+    /// `failures` keep the values that they had when it opened.
     pub failures_in_row: u32,
     /// Calls in the window over which the circuit breaker measures the failure rate.
     pub calls: u64,
@@ -39,10 +40,11 @@ pub struct CircuitStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PaceStatus {
-    /// The rate at which permits are granted now, in millionths of a cost unit per second: 1,000,000 is one call of cost 1 per
-    /// second.
+    /// The rate at which permits are granted now, in millionths of a cost unit per second: 1,000,000 is one
+    /// call of cost 1 per second.
     pub micros_per_second: u64,
-    /// The rate at which the slowdown ends, in millionths of a cost unit per second: 1,000,000 is one call of cost 1 per second.
+    /// The rate at which the slowdown ends, in millionths of a cost unit per second: 1,000,000 is one call of
+    /// cost 1 per second.
     pub full_micros_per_second: u64,
     /// The time until the final rate is reached.
     pub full_in: Duration,
@@ -121,7 +123,8 @@ impl From<&PaceStatus> for v1::Pace {
 impl fmt::Display for CircuitStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.state {
-            // The server leaves the state unspecified only in a denial. A circuit breaker that denies a permit counts as open.
+            // The server leaves the state unspecified only in a denial. A circuit breaker that denies a
+            // permit counts as open.
             CircuitState::Open | CircuitState::Unspecified => "open",
             CircuitState::HalfOpen => "half-open",
             CircuitState::Closed => "closed",

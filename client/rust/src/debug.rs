@@ -1,6 +1,7 @@
 //! Implements `Debug` for types that hold closures, connections or secrets. Only the listed fields are shown.
 
-/// For example, `debug!(Pipeline<T, E> { concurrency })` makes a pipeline print as `Pipeline { concurrency: 32, .. }`.
+/// For example, `debug!(Pipeline<T, E> { concurrency })` makes a pipeline print as
+/// `Pipeline { concurrency: 32, .. }`.
 macro_rules! debug {
     ($type:ident $(<$($generic:ident),+>)? { $($field:ident),* }) => {
         impl $(<$($generic),+>)? std::fmt::Debug for $type $(<$($generic),+>)? {

@@ -13,25 +13,27 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Denial {
-    /// The resource that the denial describes. If the request has [alternatives](crate::Acquire::or), this is the resource that
-    /// has room first.
+    /// The resource that the denial describes. If the request has [alternatives](crate::Acquire::or), this is
+    /// the resource that has room first.
     pub resource: String,
     /// Why the permit was denied.
     pub reason: DenialReason,
-    /// The name of the limit that blocks the request. If several limits are exhausted, this is the limit with the longest wait.
+    /// The name of the limit that blocks the request. If several limits are exhausted, this is the limit with
+    /// the longest wait.
     ///
-    /// It can also be a limit that other requests are queued for, or a limit whose rate is reduced after a vendor's refusal.
-    /// Empty if the reason is a pause, an unavailable key or a key with a reduced rate.
+    /// It can also be a limit that other requests are queued for, or a limit whose rate is reduced after a
+    /// vendor's refusal. Empty if the reason is a pause, an unavailable key or a key with a reduced rate.
     pub limit: String,
     /// Every enforced limit without room for the request, whatever the reason.
     pub exhausted: Vec<Exhausted>,
-    /// The time until the pause is over and all limits have room, assuming that no other client acquires or releases a permit. If
-    /// many clients wait for the same limit, add jitter, but never subtract it. `None` if only an operator can end the wait.
+    /// The time until the pause is over and all limits have room, assuming that no other client acquires or
+    /// releases a permit. If many clients wait for the same limit, add jitter, but never subtract it. `None`
+    /// if only an operator can end the wait.
     pub retry_after: Option<Duration>,
     /// How long the request waited in the server's queue. Zero if it was decided immediately.
     pub waited: Duration,
-    /// How many queued requests would be served before this request: they have the same consumer and priority, and wait for the
-    /// same limits. `retry_after` does not include the time to serve them.
+    /// How many queued requests would be served before this request: they have the same consumer and
+    /// priority, and wait for the same limits. `retry_after` does not include the time to serve them.
     ///
     /// The count is at most the number of requests that the blocking limit can serve before they time out.
     pub waiting_ahead: u32,
@@ -47,7 +49,8 @@ pub enum DenialReason {
     Paused(Pause),
     /// The key that was asked for, or every key of the resource, is draining or disabled.
     KeyUnavailable,
-    /// The limits have room, but the resource's budgets do not let this consumer use it now. See [`Exhausted::budget_cause`].
+    /// The limits have room, but the resource's budgets do not let this consumer use it now. See
+    /// [`Exhausted::budget_cause`].
     #[non_exhaustive]
     BudgetExhausted {
         /// The budget that the consumer belongs to; empty for a consumer that no budget names.
@@ -55,10 +58,11 @@ pub enum DenialReason {
     },
     /// Other requests of the same or a higher priority are waiting for the limit and go first.
     OthersWait,
-    /// Another request with the same [coalesce key](crate::Acquire::coalesce) is making the call, or the vendor may still be working
-    /// on two earlier tries with the same [call id](crate::Acquire::call_id).
+    /// Another request with the same [coalesce key](crate::Acquire::coalesce) is making the call, or the
+    /// vendor may still be working on two earlier tries with the same [call id](crate::Acquire::call_id).
     CallUnderWay,
-    /// The vendor is failing, so its circuit breaker grants no permits: it is open, or half-open with all trial calls in flight.
+    /// The vendor is failing, so its circuit breaker grants no permits: it is open, or half-open with all
+    /// trial calls in flight.
     #[non_exhaustive]
     CircuitOpen {
         /// The key whose circuit breaker is open. Empty if the breaker covers the whole resource.
@@ -69,13 +73,13 @@ pub enum DenialReason {
     /// After a pause, an outage or refusals, permits are granted more slowly than the limits allow.
     #[non_exhaustive]
     Paced {
-        /// The key whose rate is reduced. If empty, the reduced rate applies to the denial's [limit](Denial::limit), or to the
-        /// whole resource if the denial names no limit.
+        /// The key whose rate is reduced. If empty, the reduced rate applies to the denial's
+        /// [limit](Denial::limit), or to the whole resource if the denial names no limit.
         key: String,
         /// The reduced rate, its duration and its cause.
         pace: PaceStatus,
-        /// Set if the reduced rate applies to only [some calls](Denial::calls), such as those of one operation. With `None`, it
-        /// applies to all calls of the affected key, limit or resource.
+        /// Set if the reduced rate applies to only [some calls](Denial::calls), such as those of one
+        /// operation. With `None`, it applies to all calls of the affected key, limit or resource.
         calls: Option<CallScope>,
     },
     /// A reason from a newer server that this client does not know.
@@ -102,19 +106,19 @@ pub struct Pause {
 pub struct Exhausted {
     /// The limit's name.
     pub limit: String,
-    /// If the limit counts each key, consumer or subject separately: the name of the one that has run out, such as `crm-sync`.
-    /// Empty if the limit has one counter for the whole resource.
+    /// If the limit counts each key, consumer or subject separately: the name of the one that has run out,
+    /// such as `crm-sync`. Empty if the limit has one counter for the whole resource.
     pub scope_value: String,
-    /// The limit's effective capacity, amount or number of slots. It is lower than the configured value if the cluster has
-    /// lowered the limit because of the vendor's responses.
+    /// The limit's effective capacity, amount or number of slots. It is lower than the configured value if
+    /// the cluster has lowered the limit because of the vendor's responses.
     pub amount: u64,
-    /// The amount that the limit can still grant. It is negative if earlier calls reported a higher cost than their permits
-    /// covered, and so overdrew the limit.
+    /// The amount that the limit can still grant. It is negative if earlier calls reported a higher cost than
+    /// their permits covered, and so overdrew the limit.
     pub available: i64,
     /// How much the request would have debited.
     pub requested: u64,
-    /// The time until this limit has room for the request, ignoring other limits. `None` if waiting will not help: the vendor's
-    /// limit is smaller than the requested amount, so an operator must act.
+    /// The time until this limit has room for the request, ignoring other limits. `None` if waiting will not
+    /// help: the vendor's limit is smaller than the requested amount, so an operator must act.
     pub retry_after: Option<Duration>,
     /// Set if the limit itself has room, but a budget blocks the request.
     pub budget_cause: Option<BudgetCause>,
@@ -195,10 +199,11 @@ impl From<v1::ExhaustedLimit> for Exhausted {
 }
 
 impl Denial {
-    /// If a pause or slowdown covers only some of the resource's calls, describes which calls, such as those with the operation
-    /// `search`.
+    /// If a pause or slowdown covers only some of the resource's calls, describes which calls, such as those
+    /// with the operation `search`.
     ///
-    /// A call is affected if its operation, consumer, subject and key all match. An empty field matches any value.
+    /// A call is affected if its operation, consumer, subject and key all match. An empty field matches any
+    /// value.
     pub fn calls(&self) -> Option<&CallScope> {
         match &self.reason {
             DenialReason::Paused(Pause { calls, .. }) | DenialReason::Paced { calls, .. } => calls.as_ref(),
@@ -206,8 +211,8 @@ impl Denial {
         }
     }
 
-    /// If the request was denied because of a budget (a share of a limit for some consumers), returns the cause. It considers
-    /// only the blocking limit, which the field `limit` names.
+    /// If the request was denied because of a budget (a share of a limit for some consumers), returns the
+    /// cause. It considers only the blocking limit, which the field `limit` names.
     pub fn budget_cause(&self) -> Option<BudgetCause> {
         self.exhausted.iter().find(|exhausted| exhausted.limit == self.limit)?.budget_cause
     }

@@ -2,7 +2,8 @@
 
 use std::{fmt, time::Duration};
 
-/// Converts to protobuf. A duration over 292 billion years is clamped, and the server's error then names the allowed maximum.
+/// Converts to protobuf. A duration over 292 billion years is clamped, and the server's error then names the
+/// allowed maximum.
 pub(crate) fn to_wire(duration: Duration) -> prost_types::Duration {
     prost_types::Duration {
         seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
@@ -15,7 +16,8 @@ pub(crate) fn from_wire(duration: prost_types::Duration) -> Duration {
     Duration::try_from(duration).unwrap_or_default()
 }
 
-/// Displays a duration as `350ms`, `12.3s` or `6h 49m 25s`. It rounds up, so that a reader does not retry too early.
+/// Displays a duration as `350ms`, `12.3s` or `6h 49m 25s`. It rounds up, so that a reader does not retry too
+/// early.
 pub(crate) struct Readable(pub Duration);
 
 impl fmt::Display for Readable {
@@ -40,7 +42,8 @@ impl fmt::Display for Readable {
     }
 }
 
-/// A random duration up to `span`. *Add* it to a wait, so that clients whose requests failed together do not retry together.
+/// A random duration up to `span`. *Add* it to a wait, so that clients whose requests failed together do not
+/// retry together.
 pub(crate) fn jitter(span: Duration) -> Duration {
     span.mul_f64(rand::random())
 }

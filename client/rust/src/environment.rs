@@ -16,7 +16,8 @@ pub const TOKEN_VARIABLE: &str = "TOLLGATE_TOKEN";
 /// The environment variable that names a file with the token.
 pub const TOKEN_FILE_VARIABLE: &str = "TOLLGATE_TOKEN_FILE";
 
-/// The environment variable that names a PEM file with the certificate authorities for the nodes' certificates.
+/// The environment variable that names a PEM file with the certificate authorities for the nodes'
+/// certificates.
 pub const AUTHORITIES_VARIABLE: &str = "TOLLGATE_CA";
 
 /// Reads an environment variable. Returns `None` if it is unset or blank.
@@ -34,7 +35,8 @@ fn check_value(name: &str, value: Result<String, VarError>) -> Result<Option<Str
     }
 }
 
-/// The error for an unreadable file that `variable` names. It omits the value, which may by mistake be the secret itself.
+/// The error for an unreadable file that `variable` names. It omits the value, which may by mistake be the
+/// secret itself.
 pub(crate) fn unreadable(variable: &str, error: &io::Error) -> Error {
     Error::invalid(variable, format!("the file that it names cannot be read: {error}"))
 }

@@ -11,7 +11,8 @@ use crate::denial::Denial;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The permit was denied, for example by a limit or a pause. Nothing was debited. Retry after [`Denial::retry_after`].
+    /// The permit was denied, for example by a limit or a pause. Nothing was debited. Retry after
+    /// [`Denial::retry_after`].
     #[error("{0}")]
     Denied(Box<Denial>),
 
@@ -44,9 +45,9 @@ pub enum Error {
         message: String,
     },
 
-    /// The request conflicts with the current state: the object already exists, another client changed it, or the request id was
-    /// used with a different body. Read the state again before you retry. `reason` names the conflict, such as
-    /// `STALE_GENERATION`.
+    /// The request conflicts with the current state: the object already exists, another client changed it, or
+    /// the request id was used with a different body. Read the state again before you retry. `reason` names
+    /// the conflict, such as `STALE_GENERATION`.
     #[error("{message}")]
     Conflict {
         /// A machine-readable reason code.
@@ -64,18 +65,19 @@ pub enum Error {
         message: String,
     },
 
-    /// The waiting queue of the resource, or of this consumer, is full. Nothing was changed. The client retried until the
-    /// deadline, each time after the delay that the server asked for.
+    /// The waiting queue of the resource, or of this consumer, is full. Nothing was changed. The client
+    /// retried until the deadline, each time after the delay that the server asked for.
     #[error("{message}")]
     QueueFull {
-        /// How long to wait before a retry. It includes jitter, so that rejected clients do not all retry together.
+        /// How long to wait before a retry. It includes jitter, so that rejected clients do not all retry
+        /// together.
         retry_after: Duration,
         /// The server's error message, which names the full queue.
         message: String,
     },
 
-    /// No node could serve the request before the deadline. Nothing was changed, so retry later. `reason` comes from the last
-    /// node that responded, such as `STORAGE_FULL`.
+    /// No node could serve the request before the deadline. Nothing was changed, so retry later. `reason`
+    /// comes from the last node that responded, such as `STORAGE_FULL`.
     #[error("no node can answer: {message}")]
     Unavailable {
         /// A machine-readable reason code. Empty if no node could be reached.
@@ -84,10 +86,12 @@ pub enum Error {
         message: String,
     },
 
-    /// The deadline passed or the connection broke before a response arrived. The request may have taken effect.
+    /// The deadline passed or the connection broke before a response arrived. The request may have taken
+    /// effect.
     #[error("the outcome is not known: {message}{}", RetryHint(request_id))]
     OutcomeUnknown {
-        /// Retry with this [`request_id`](crate::Acquire::request_id) to learn the outcome without being debited twice.
+        /// Retry with this [`request_id`](crate::Acquire::request_id) to learn the outcome without being
+        /// debited twice.
         request_id: Option<String>,
         /// The error message of the last try.
         message: String,
@@ -106,8 +110,9 @@ pub enum Unusable {
         "the permit's lease may have ended, and another worker may hold its slot: stop, and acquire a new permit"
     )]
     LeaseLost,
-    /// Too late to send the call: the vendor might count it in a later time window than the cluster did. If it was never sent,
-    /// release the permit with [`Outcome::NotSent`](crate::Outcome::NotSent) and acquire another one.
+    /// Too late to send the call: the vendor might count it in a later time window than the cluster did. If
+    /// it was never sent, release the permit with [`Outcome::NotSent`](crate::Outcome::NotSent) and acquire
+    /// another one.
     #[error(
         "the time to dispatch the call has passed: release the permit as not sent, and acquire a new one"
     )]
@@ -127,8 +132,9 @@ pub struct Violation {
 const CLOSED: &str = "the client was closed";
 
 impl Error {
-    /// The cluster's reason code, such as `RESOURCE_NOT_FOUND` or `TOO_MANY_LEASES`. Match on it if the variant is not specific
-    /// enough. The `.proto` files list the reasons of each call. `None` if the error has no reason code.
+    /// The cluster's reason code, such as `RESOURCE_NOT_FOUND` or `TOO_MANY_LEASES`. Match on it if the
+    /// variant is not specific enough. The `.proto` files list the reasons of each call. `None` if the error
+    /// has no reason code.
     pub fn reason(&self) -> Option<String> {
         let reason = match self {
             Error::PermitEnded { .. } => "PERMIT_ENDED",
@@ -155,9 +161,10 @@ impl Error {
             | Error::QueueFull { .. }
             | Error::Unavailable { .. }
             | Error::OutcomeUnknown { .. } => true,
-            // `ResourceExhausted` means that the server has reached its maximum number of some object, such as the consumers that
-            // it tracks for a limit. This is temporary, because those objects expire. The exception is the resources that a
-            // template such as `hubspot/*` creates (its instances), because they can stay for a day.
+            // `ResourceExhausted` means that the server has reached its maximum number of some object, such
+            // as the consumers that it tracks for a limit. This is temporary, because those objects expire.
+            // The exception is the resources that a template such as `hubspot/*` creates (its instances),
+            // because they can stay for a day.
             Error::Other(status) => {
                 status.code() == Code::ResourceExhausted
                     && self.reason().as_deref() != Some("TOO_MANY_INSTANCES")

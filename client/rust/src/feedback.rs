@@ -18,16 +18,18 @@ use crate::{
 pub struct Understood {
     /// The vendor refused the call because of a limit, and did not perform it.
     pub limited: bool,
-    /// How long the cluster pauses grants for all workers because of this response. `None` if the response asks for no wait.
+    /// How long the cluster pauses grants for all workers because of this response. `None` if the response
+    /// asks for no wait.
     pub wait: Option<Duration>,
     /// The headers whose values could not be interpreted.
     pub ignored_headers: Vec<String>,
     /// Whether the vendor's error response was caused by this particular call or by its key (credential).
     pub blame: Blame,
-    /// The cluster's classification of the response, such as whether the vendor performed the call. `None` if there was no
-    /// response, or if the node is older than 0.5.0.
+    /// The cluster's classification of the response, such as whether the vendor performed the call. `None` if
+    /// there was no response, or if the node is older than 0.5.0.
     pub verdict: Option<Verdict>,
-    /// Whether to repeat the call. This follows from `verdict` and from the resource's retry budget, which caps retries.
+    /// Whether to repeat the call. This follows from `verdict` and from the resource's retry budget, which
+    /// caps retries.
     pub retry: Retry,
 }
 
@@ -44,8 +46,9 @@ impl From<v1::ReportFeedbackResponse> for Understood {
     }
 }
 
-/// Reports a vendor's response to a call that had no permit, or whose permit has ended. Await it to get the cluster's
-/// interpretation. If you still hold the permit, report the response with its [release](crate::Release::answer) instead.
+/// Reports a vendor's response to a call that had no permit, or whose permit has ended. Await it to get the
+/// cluster's interpretation. If you still hold the permit, report the response with its
+/// [release](crate::Release::answer) instead.
 ///
 /// ```no_run
 /// # use tollgate_client::{Answer, Client, Error};
@@ -79,15 +82,15 @@ impl Report {
         self
     }
 
-    /// Sets the vendor's response, and the preset that interprets it, such as `hubspot`. The call's [cost](Answer::cost) is not
-    /// reported, because only the release of a permit can correct its cost.
+    /// Sets the vendor's response, and the preset that interprets it, such as `hubspot`. The call's
+    /// [cost](Answer::cost) is not reported, because only the release of a permit can correct its cost.
     pub fn answer(mut self, vendor: &str, answer: Answer) -> Report {
         self.request.feedback = Some(answer.into_feedback(vendor));
         self
     }
 
-    /// Sets the id of the call's permit. From it, the cluster learns in which order calls were granted, and recognises a second
-    /// report of the same call.
+    /// Sets the id of the call's permit. From it, the cluster learns in which order calls were granted, and
+    /// recognises a second report of the same call.
     pub fn permit(mut self, permit_id: impl Into<String>) -> Report {
         self.request.permit_id = permit_id.into();
         self
@@ -96,8 +99,9 @@ impl Report {
     /// Sets the call's operation.
     ///
     /// A vendor's limit may apply to only some operations or to one user. If you set the operation, the
-    /// [consumer](Report::consumer) and the [subject](Report::subject), a refusal for such a limit pauses only the matching
-    /// calls. Otherwise it pauses all calls. You need not set them if the cluster still remembers the call's permit.
+    /// [consumer](Report::consumer) and the [subject](Report::subject), a refusal for such a limit pauses
+    /// only the matching calls. Otherwise it pauses all calls. You need not set them if the cluster still
+    /// remembers the call's permit.
     pub fn operation(mut self, operation: impl Into<String>) -> Report {
         self.request.operation = operation.into();
         self
@@ -127,7 +131,8 @@ impl Report {
         self
     }
 
-    /// Copies the operation, endpoint, consumer and subject from the permit request, or from its alternative for this resource.
+    /// Copies the operation, endpoint, consumer and subject from the permit request, or from its alternative
+    /// for this resource.
     pub(crate) fn with_labels_of(self, request: &v1::AcquirePermitRequest) -> Report {
         let alternative =
             request.alternatives.iter().find(|alternative| alternative.resource == self.request.resource);
@@ -137,8 +142,8 @@ impl Report {
         self.operation(operation).endpoint(endpoint).consumer(&request.consumer).subject(&request.subject)
     }
 
-    /// Sets the call's outcome, such as [`Outcome::Timeout`] if there was no response. By default, it is derived from the
-    /// response.
+    /// Sets the call's outcome, such as [`Outcome::Timeout`] if there was no response. By default, it is
+    /// derived from the response.
     pub fn outcome(mut self, outcome: Outcome) -> Report {
         self.request.outcome = outcome.into();
         self

@@ -1,15 +1,15 @@
 //! A map of semaphores, one for each `u64` key, such as the hash of a request.
 //!
-//! The client uses it to limit how many similar permit requests are at the cluster at once. A semaphore's permit is called a
-//! "turn" here, to tell it apart from Tollgate's permits.
+//! The client uses it to limit how many similar permit requests are at the cluster at once. A semaphore's
+//! permit is called a "turn" here, to tell it apart from Tollgate's permits.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A map from `u64` keys to FIFO semaphores. Each semaphore admits up to `turns_per_key` holders at once. A semaphore is removed
-/// when it has no holders or waiters.
+/// A map from `u64` keys to FIFO semaphores. Each semaphore admits up to `turns_per_key` holders at once. A
+/// semaphore is removed when it has no holders or waiters.
 pub(crate) struct KeyedSemaphore {
     turns_per_key: usize,
     queues: Mutex<BTreeMap<u64, KeyQueue>>,
@@ -21,7 +21,8 @@ struct KeyQueue {
     length: usize,
 }
 
-/// A position in the queue of one semaphore. Dropping it leaves the queue, and releases the semaphore if the ticket holds it.
+/// A position in the queue of one semaphore. Dropping it leaves the queue, and releases the semaphore if the
+/// ticket holds it.
 pub(crate) struct Ticket<'a> {
     owner: &'a KeyedSemaphore,
     key: u64,
@@ -34,7 +35,8 @@ impl KeyedSemaphore {
         KeyedSemaphore { turns_per_key, queues: Mutex::default() }
     }
 
-    /// Joins the queue of the semaphore for `key`. If the semaphore has room, the ticket acquires it immediately.
+    /// Joins the queue of the semaphore for `key`. If the semaphore has room, the ticket acquires it
+    /// immediately.
     pub(crate) fn join(&self, key: u64) -> Ticket<'_> {
         let mut queues = self.queues.lock();
         let empty = || KeyQueue { semaphore: Arc::new(Semaphore::new(self.turns_per_key)), length: 0 };

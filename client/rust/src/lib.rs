@@ -19,11 +19,11 @@
 //! # }
 //! ```
 //!
-//! [`Limiter::call`] waits for a *permit* (the permission for one call), and runs your closure. It then reports the vendor's
-//! answer to the cluster, releases the permit, and tries again where that is safe.
+//! [`Limiter::call`] waits for a *permit* (the permission for one call), and runs your closure. It then
+//! reports the vendor's answer to the cluster, releases the permit, and tries again where that is safe.
 //!
-//! If the vendor limits concurrent calls, a permit also holds a *slot*: one of the places under that limit. The slot has a
-//! *lease*, which expires unless it is renewed.
+//! If the vendor limits concurrent calls, a permit also holds a *slot*: one of the places under that limit.
+//! The slot has a *lease*, which expires unless it is renewed.
 //!
 //! | to | use |
 //! |---|---|
@@ -34,51 +34,57 @@
 //! | define resources, pause them, create tokens | [`administration`] |
 //! | read why there is no permit | [`denials`] |
 //!
-//! The client runs on its own threads. It renews leases, releases the permits that you drop, and follows the leader. It retries a
-//! request with the same id, so that nothing is granted twice.
+//! The client runs on its own threads. It renews leases, releases the permits that you drop, and follows the
+//! leader. It retries a request with the same id, so that nothing is granted twice.
 //!
 //! # What a call can return
 //!
 //! The client learns how the vendor answered from the value that your closure returns:
 //!
-//! * **The result of `Answer::fetch`** gives the status, the headers and the body. Prefer it: Salesforce refuses a call
-//!   with 403, and only the body tells that from a missing permission.
-//! * **A `reqwest::Response`** gives the status and headers. It holds the slot until its body has arrived. The client reads up to
-//!   1 MiB in advance, so a small response frees its slot even if you read it later. If you drop a response unread, the client
-//!   reads the rest, but at most 1 MiB and for at most 5 s.
-//! * **Any other `http::Response`** must be wrapped with `HeldBody::of` to hold the slot until its body has ended.
-//! * **Text, numbers and lists** count as a success. So if the vendor did not serve the call, your closure must return an error.
-//! * **A value of your own type** must be paired with an [`Answer`], which gives the status and optionally the call's cost:
-//!   `(Answer::new(200).cost(3), contact)`.
+//! * **The result of `Answer::fetch`** gives the status, the headers and the body. Prefer it: Salesforce
+//!   refuses a call with 403, and only the body tells that from a missing permission.
+//! * **A `reqwest::Response`** gives the status and headers. It holds the slot until its body has arrived.
+//!   The client reads up to 1 MiB in advance, so a small response frees its slot even if you read it later.
+//!   If you drop a response unread, the client reads the rest, but at most 1 MiB and for at most 5 s.
+//! * **Any other `http::Response`** must be wrapped with `HeldBody::of` to hold the slot until its body has
+//!   ended.
+//! * **Text, numbers and lists** count as a success. So if the vendor did not serve the call, your closure
+//!   must return an error.
+//! * **A value of your own type** must be paired with an [`Answer`], which gives the status and optionally
+//!   the call's cost: `(Answer::new(200).cost(3), contact)`.
 //!
 //! Two kinds of errors need care:
 //!
-//! * **The error of `error_for_status()`** lacks the vendor's body and headers, such as `Retry-After`, so the next try waits for at least
-//!   10 s. To keep the headers, record the response first: `permit.answered(request.send().await?).error_for_status()`.
-//! * **`anyhow::Error` and `Box<dyn Error>`** do not implement `std::error::Error`. If your closure returns one of them, convert
-//!   the call's error with `.await.map_err(CallError::into_std)?`. For `anyhow::Error`, also enable the feature `anyhow`.
+//! * **The error of `error_for_status()`** lacks the vendor's body and headers, such as `Retry-After`, so the
+//!   next try waits for at least 10 s. To keep the headers, record the response first:
+//!   `permit.answered(request.send().await?).error_for_status()`.
+//! * **`anyhow::Error` and `Box<dyn Error>`** do not implement `std::error::Error`. If your closure returns
+//!   one of them, convert the call's error with `.await.map_err(CallError::into_std)?`. For `anyhow::Error`,
+//!   also enable the feature `anyhow`.
 //!
 //! # Waiting and closing
 //!
-//! By default, a call waits up to 90 s for its permit. The import helpers `Batcher` and `Pipeline` wait up to 25 hours.
-//! `Limiter::wait_up_to(Duration::MAX)` waits forever.
+//! By default, a call waits up to 90 s for its permit. The import helpers `Batcher` and `Pipeline` wait up to
+//! 25 hours. `Limiter::wait_up_to(Duration::MAX)` waits forever.
 //!
-//! The client lets at most 1,000 similar calls wait at the cluster. Further ones wait in your process, in order. Calls are
-//! similar if they have the same resource, operation, endpoint, consumer, subject and priority.
+//! The client lets at most 1,000 similar calls wait at the cluster. Further ones wait in your process, in
+//! order. Calls are similar if they have the same resource, operation, endpoint, consumer, subject and
+//! priority.
 //!
-//! Leases are renewed even while your code computes or blocks, so it keeps its slots. But a new permit must be used promptly. If
-//! your task is too busy to pick it up in time, the client gets another, and logs a warning with `tracing`. To avoid that, move
-//! long computations to `tokio::task::spawn_blocking`.
+//! Leases are renewed even while your code computes or blocks, so it keeps its slots. But a new permit must
+//! be used promptly. If your task is too busy to pick it up in time, the client gets another, and logs a
+//! warning with `tracing`. To avoid that, move long computations to `tokio::task::spawn_blocking`.
 //!
-//! For many small calls, request permits in advance with `Acquire::prefetch`, or over one stream with `Client::stream`.
+//! For many small calls, request permits in advance with `Acquire::prefetch`, or over one stream with
+//! `Client::stream`.
 //!
-//! [`Client::close`] ends all waits, stops calls that hold slots, and waits up to 10 s until all permits are released. When a
-//! tokio runtime shuts down, it waits up to one second for pending releases.
+//! [`Client::close`] ends all waits, stops calls that hold slots, and waits up to 10 s until all permits are
+//! released. When a tokio runtime shuts down, it waits up to one second for pending releases.
 //!
 //! # Proxies
 //!
-//! The address in `HTTP_PROXY` or `HTTPS_PROXY` must begin with `http://`. `Client::stream` needs HTTP/2 from end to end: with HAProxy, use
-//! `mode tcp`, or `proto h2` on each server.
+//! The address in `HTTP_PROXY` or `HTTPS_PROXY` must begin with `http://`. `Client::stream` needs HTTP/2 from
+//! end to end: with HAProxy, use `mode tcp`, or `proto h2` on each server.
 
 #![warn(missing_debug_implementations)]
 
@@ -117,9 +123,11 @@ pub use call::{CallError, Limiter};
 pub use client::{Client, builder::ClientBuilder};
 pub use error::Error;
 pub use permit::Permit;
-/// The protobuf messages of the cluster's API. The administration methods take and return them, and they expose every setting.
+/// The protobuf messages of the cluster's API. The administration methods take and return them, and they
+/// expose every setting.
 ///
-/// To fill a duration field, write `Duration::from_secs(60).try_into().ok()`. To read one, use `Duration::try_from`.
+/// To fill a duration field, write `Duration::from_secs(60).try_into().ok()`. To read one, use
+/// `Duration::try_from`.
 pub use tollgate_proto::v1;
 
 /// Types for calls to vendors, in addition to [`Limiter`].
@@ -163,10 +171,10 @@ pub mod imports {
 /// # }
 /// ```
 ///
-/// **The clock rule.** The client counts the server's durations from the moment that it first sent the request, plus
-/// the time that the request waited in the queue. It uses this machine's monotonic clock, and shortens each duration by
-/// one part in [`CLOCK_RATE_TOLERANCE`], because the two clocks may run at different rates. So the client always stops
-/// before the server gives the slot to another worker.
+/// **The clock rule.** The client counts the server's durations from the moment that it first sent the
+/// request, plus the time that the request waited in the queue. It uses this machine's monotonic clock, and
+/// shortens each duration by one part in [`CLOCK_RATE_TOLERANCE`], because the two clocks may run at
+/// different rates. So the client always stops before the server gives the slot to another worker.
 pub mod permits {
     /// The cause of a vendor's error response, such as the call itself or its key.
     pub use tollgate_proto::v1::Blame;

@@ -1,7 +1,8 @@
 //! Bodies that are read before the program asks for them.
 //!
-//! A response holds its slots until its body has ended. Without read-ahead, a program that collects many responses before it
-//! reads any would hold all slots for calls that the vendor has finished, and would block its own later calls.
+//! A response holds its slots until its body has ended. Without read-ahead, a program that collects many
+//! responses before it reads any would hold all slots for calls that the vendor has finished, and would block
+//! its own later calls.
 
 use std::{
     error::Error,
@@ -61,7 +62,8 @@ where
     loop {
         let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
         let is_last = !matches!(frame, Some(Ok(_)));
-        // A frame that is larger than the buffer counts as exactly filling it. Otherwise it would wait for room forever.
+        // A frame that is larger than the buffer counts as exactly filling it. Otherwise it would wait for
+        // room forever.
         let bytes = match &frame {
             Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len).min(AHEAD_BYTES_MAX),
             _ => 0,

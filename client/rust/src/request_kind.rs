@@ -4,8 +4,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tollgate_proto::v1::AcquirePermitRequest;
 
-/// A hash of the fields that affect when the cluster serves a permit request, such as its resource, consumer and priority.
-/// Requests with the same hash are of one kind, and the cluster serves them in order of arrival.
+/// A hash of the fields that affect when the cluster serves a permit request, such as its resource, consumer
+/// and priority. Requests with the same hash are of one kind, and the cluster serves them in order of
+/// arrival.
 pub(crate) fn kind(request: &AcquirePermitRequest) -> u64 {
     let AcquirePermitRequest {
         resource,
@@ -28,8 +29,9 @@ pub(crate) fn kind(request: &AcquirePermitRequest) -> u64 {
     hasher.finish()
 }
 
-/// Like [`kind`], but also hashes the HTTP method and path if the request has no operation and no subject. The cluster then
-/// derives both from the path, so requests with different paths may wait for different limits.
+/// Like [`kind`], but also hashes the HTTP method and path if the request has no operation and no subject.
+/// The cluster then derives both from the path, so requests with different paths may wait for different
+/// limits.
 pub(crate) fn kind_with_path(request: &AcquirePermitRequest) -> u64 {
     let is_derived = request.operation.is_empty() && request.subject.is_empty();
     let route = if is_derived { Some((&request.method, request.path.split('?').next())) } else { None };

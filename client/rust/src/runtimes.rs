@@ -1,7 +1,7 @@
 //! The two threads that all clients of a process share.
 //!
-//! A program may compute or block on its own threads, and may shut its runtimes down at any time. Separate threads ensure that
-//! connections still respond, leases are renewed and slots are released.
+//! A program may compute or block on its own threads, and may shut its runtimes down at any time. Separate
+//! threads ensure that connections still respond, leases are renewed and slots are released.
 
 use std::{future::pending, sync::OnceLock, thread};
 
@@ -38,8 +38,9 @@ impl Runtimes {
     }
 }
 
-/// Yields the CPU core to the program's threads, so that they can add requests to a message that is about to be sent. It does
-/// nothing outside of the two shared threads, where yielding would only delay the program itself.
+/// Yields the CPU core to the program's threads, so that they can add requests to a message that is about to
+/// be sent. It does nothing outside of the two shared threads, where yielding would only delay the program
+/// itself.
 pub(crate) fn yield_to_program() {
     let Some(shared) = SHARED.get() else { return };
     let current = Handle::current().id();

@@ -10,16 +10,17 @@ use crate::{
     transport::retry_budget::{Repeat, RetryBudget},
 };
 
-/// How long the counts of failed tasks and of batch records are summed before they are reported. Monitoring does not poll more
-/// often than this.
+/// How long the counts of failed tasks and of batch records are summed before they are reported. Monitoring
+/// does not poll more often than this.
 const SUMMED_FOR: Duration = Duration::from_secs(5);
 
 /// The deadline of a background report. A report that misses it is dropped.
 const BACKGROUND_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A report to the cluster of how many tasks failed and how many batch records succeeded or failed, for one resource. Await it to
-/// send it. The cluster counts it in the metrics that alerts use. [`Pipeline`](crate::Pipeline) and [`Batcher`](crate::Batcher)
-/// report automatically: use this for your own queues and batches.
+/// A report to the cluster of how many tasks failed and how many batch records succeeded or failed, for one
+/// resource. Await it to send it. The cluster counts it in the metrics that alerts use.
+/// [`Pipeline`](crate::Pipeline) and [`Batcher`](crate::Batcher) report automatically: use this for your own
+/// queues and batches.
 ///
 /// ```no_run
 /// # use tollgate_client::{Client, Error};
@@ -69,7 +70,8 @@ impl WorkReport {
         self
     }
 
-    /// Sends the report in the background, summed with the other reports of the next few seconds. A report that fails is dropped.
+    /// Sends the report in the background, summed with the other reports of the next few seconds. A report
+    /// that fails is dropped.
     pub fn detach(self) {
         report_in_background(&self.client, self.request);
     }
@@ -97,8 +99,8 @@ impl IntoFuture for WorkReport {
     }
 }
 
-/// Reports the outcomes of pipelines and batches to the cluster. The work does not wait for the report, and does not fail if the
-/// report fails.
+/// Reports the outcomes of pipelines and batches to the cluster. The work does not wait for the report, and
+/// does not fail if the report fails.
 pub(crate) fn report_in_background(client: &Client, work: ReportWorkRequest) {
     let needs_reporting_task = client.background().unreported_work().add(work);
     if needs_reporting_task {
@@ -106,8 +108,8 @@ pub(crate) fn report_in_background(client: &Client, work: ReportWorkRequest) {
     }
 }
 
-/// Lets counts accumulate for `SUMMED_FOR`, and then sends one report per resource. After a temporary error, such as an
-/// unreachable cluster, it drops the remaining reports, which would probably fail too.
+/// Lets counts accumulate for `SUMMED_FOR`, and then sends one report per resource. After a temporary error,
+/// such as an unreachable cluster, it drops the remaining reports, which would probably fail too.
 async fn report_all(client: Client) {
     for report in client.background().unreported_work().take_after(SUMMED_FOR).await {
         if let Err(error) = WorkReport::new(&client, report).deadline(BACKGROUND_DEADLINE).await {

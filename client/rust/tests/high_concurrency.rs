@@ -1,7 +1,7 @@
 //! Thousands of calls on one connection must not trigger the flood protection of the HTTP/2 library.
 //!
-//! These tests have their own process. They keep the threads busy that all clients of a process share, so the requests of other
-//! tests would time out.
+//! These tests have their own process. They keep the threads busy that all clients of a process share, so the
+//! requests of other tests would time out.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -23,10 +23,12 @@ const LONG_WAIT: Duration = Duration::from_secs(900);
 /// Nearly the maximum number of requests that may wait on one connection to a node.
 const REQUEST_COUNT: usize = 15_000;
 
-/// Serialises these tests. All clients share two threads, so concurrent tests would make keep-alive pings time out.
+/// Serialises these tests. All clients share two threads, so concurrent tests would make keep-alive pings
+/// time out.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// Starts `size` permit requests, and waits until the node has seen them all. Some may be between two long polls.
+/// Starts `size` permit requests, and waits until the node has seen them all. Some may be between two long
+/// polls.
 async fn spawn_queued_requests(
     node: &FakeNode,
     client: &Client,
@@ -102,8 +104,8 @@ async fn responses_to_cancelled_requests_do_not_close_the_connection() {
     let client = node.client();
     let long_running = spawn_queued_requests(&node, &client, "long-running", 1).await;
 
-    // Together, the rounds exceed h2's allowance for small unread frames. Each round is short, because on a busy machine
-    // a keep-alive ping times out behind thousands of requests.
+    // Together, the rounds exceed h2's allowance for small unread frames. Each round is short, because on a
+    // busy machine a keep-alive ping times out behind thousands of requests.
     for _ in 0..128 {
         let cancelled = spawn_queued_requests(&node, &client, "cancelled", 250).await;
         node.state().resume_resource("cancelled");
@@ -129,7 +131,8 @@ async fn calls_beyond_1000_queue_in_the_client_without_blocking_other_resources_
     let limiter = Limiter::new(client.clone()).wait_up_to(LONG_WAIT);
     let mut calls = JoinSet::new();
 
-    // Use the cost to number the calls. The client sends 1,000 requests of one kind, and queues the rest locally.
+    // Use the cost to number the calls. The client sends 1,000 requests of one kind, and queues the rest
+    // locally.
     for n in 1..=3_000 {
         let limiter = limiter.clone();
         let request = client.acquire("r").cost(n);

@@ -40,7 +40,8 @@ fn the_audit_log_lists_changes_with_their_actors_after_a_restart() {
     }
     cluster.run_cli(&["audit", "--limit", "1"]).assert_succeeds_with("older events");
 
-    // Check that the command and the HTTP API return the same first page, and that the second page has the oldest event.
+    // Check that the command and the HTTP API return the same first page, and that the second page has the
+    // oldest event.
     let first_page = cluster.run_cli_json(&["audit", "test/audit", "--limit", "3"]);
     assert_eq!(first_page, get_json(&cluster.client_address(1), "/v1/audit?name=test/audit&page_size=3"));
     let token = first_page["next_page_token"].as_str().unwrap();

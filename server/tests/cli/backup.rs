@@ -133,7 +133,8 @@ fn backups_taken_with_quorum_without_quorum_and_offline_can_all_be_restored() {
         new_cluster.run_cli(&["acquire", "test/daily"]).assert_succeeds();
     }
 
-    // A truncated backup and a TOML file are rejected without a cluster: node 1 of the old cluster has stopped.
+    // A truncated backup and a TOML file are rejected without a cluster: node 1 of the old cluster has
+    // stopped.
     let complete = fs::read(&quorum_backup).unwrap();
     let truncated = &complete[..complete.len() - 1];
     for (bytes, message) in [(truncated, "is damaged"), (TEN_CALLS_A_DAY.as_bytes(), "resource apply")] {

@@ -1,7 +1,7 @@
 //! `tollgate bench` against a real cluster. The tests check that it runs and cleans up, and ignore the speed.
 //!
-//! A benchmark compares *sides*, such as the leader and a follower, by loading them in turn for one-second *slices*. The *floor*
-//! is a baseline side: a bare gRPC server that does no work.
+//! A benchmark compares *sides*, such as the leader and a follower, by loading them in turn for one-second
+//! *slices*. The *floor* is a baseline side: a bare gRPC server that does no work.
 
 use std::{process::Stdio, thread};
 
@@ -146,8 +146,8 @@ fn assert_has_no_errors(side: &Value, report: &Value) {
     assert!(errors.is_empty() || report["leader_changed"] == true, "{report}");
 }
 
-/// Divides the throughput of `side` by that of `other`, slice by slice. Asserts that `ratio` holds the least, median and
-/// greatest quotient, or is null if `other` did nothing in some slice.
+/// Divides the throughput of `side` by that of `other`, slice by slice. Asserts that `ratio` holds the least,
+/// median and greatest quotient, or is null if `other` did nothing in some slice.
 fn assert_throughput_ratio(ratio: &Value, side: &Value, other: &Value) {
     let slices = |side: &Value| -> Vec<f64> {
         side["slices"].as_array().unwrap().iter().map(|rate| rate.as_f64().unwrap()).collect()

@@ -1,7 +1,8 @@
-//! Nodes that start without a configured id. They bootstrap a cluster, join it, or replace a node that has lost its
-//! disk.
+//! Nodes that start without a configured id. They bootstrap a cluster, join it, or replace a node that has
+//! lost its disk.
 //!
-//! The tests number their *machines* from 0. The cluster assigns *node ids* from 1, and a wiped machine rejoins with a new id.
+//! The tests number their *machines* from 0. The cluster assigns *node ids* from 1, and a wiped machine
+//! rejoins with a new id.
 
 use std::{
     collections::BTreeMap,
@@ -135,7 +136,8 @@ impl Machines {
 
     /// Makes two writes, so that the followers know that a membership change is complete.
     ///
-    /// A new voter is already listed during Raft's joint configuration, when killing an old voter could still cost the quorum.
+    /// A new voter is already listed during Raft's joint configuration, when killing an old voter could still
+    /// cost the quorum.
     fn finish_membership_change(&self) {
         fs::write(self.path("other.toml"), ONE_SLOT.replace("\"slot\"", "\"other\"")).unwrap();
         self.run_cli(&["resource", "apply", "-f", &self.path("other.toml")]).assert_succeeds_with("created");
@@ -190,8 +192,8 @@ fn a_cluster_grown_from_one_node_keeps_its_permits_when_the_original_node_is_wip
     });
     machines.finish_membership_change();
 
-    // Wipe the first node. Its `--peers` names only itself, so it would bootstrap a second cluster if the others did not contact
-    // it.
+    // Wipe the first node. Its `--peers` names only itself, so it would bootstrap a second cluster if the
+    // others did not contact it.
     machines.wipe(0);
     machines.start(0, &["--peers", &first_peer]);
     machines.wait_for_voters(&[2, 3, 4]);
@@ -241,7 +243,8 @@ fn a_node_with_a_disk_from_an_earlier_cluster_exits_and_the_others_keep_running(
     assert!(machines.log(0).contains("from an earlier cluster with the same name"), "{}", machines.log(0));
     machines.assert_slot_is_held();
 
-    // Give a second machine its old disk. The stale nodes are now a majority, but the last good node must keep running.
+    // Give a second machine its old disk. The stale nodes are now a majority, but the last good node must
+    // keep running.
     machines.crash(1);
     machines.swap_disk(1);
     for machine in 0..2 {
@@ -284,7 +287,8 @@ fn a_standalone_node_joins_a_cluster_only_if_it_has_no_data() {
     machines.take_slot();
     machines.crash(2);
 
-    // Restart machine 2, which now has data of its own. It serves until its peers return and reveal the conflict.
+    // Restart machine 2, which now has data of its own. It serves until its peers return and reveal the
+    // conflict.
     machines.start(2, &["--peers", &peers]);
     machines.wait_until_ready(2);
     for machine in 0..2 {
@@ -400,7 +404,8 @@ fn wiped_nodes_that_have_contacted_an_existing_cluster_do_not_bootstrap_a_new_cl
     }
     machines.wipe(2);
     machines.start(2, &args);
-    // All disks are now empty, but machine 0 has seen the old cluster, so it must not bootstrap a new cluster.
+    // All disks are now empty, but machine 0 has seen the old cluster, so it must not bootstrap a new
+    // cluster.
     machines.wait_until_not_ready(0, "only joins");
 
     // A node that is waiting to join exits cleanly on SIGTERM.

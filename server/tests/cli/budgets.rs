@@ -1,5 +1,5 @@
-//! Budgets, from their definition in a file to the denials that they cause. A *budget* gives some consumers a part of a limit: a
-//! *reserve* that only they can use, and a *ceiling* that they cannot exceed.
+//! Budgets, from their definition in a file to the denials that they cause. A *budget* gives some consumers a
+//! part of a limit: a *reserve* that only they can use, and a *ceiling* that they cannot exceed.
 
 use crate::harness::{Cluster, exit};
 
@@ -36,7 +36,8 @@ fn acquire_enforces_the_reserve_and_ceiling_of_a_budget() {
         cluster.run_cli(&[&args[..], &["--output", "json"]].concat())
     };
 
-    // Of the capacity of 10, `crm` has a reserve of 4 and a ceiling of 6. So `export` gets only 6, and `crm` can never get 7.
+    // Of the capacity of 10, `crm` has a reserve of 4 and a ceiling of 6. So `export` gets only 6, and `crm`
+    // can never get 7.
     acquire("export", "6").assert_succeeds_with("granted");
     let denial = acquire("export", "1").assert_fails_with(exit::DENIED, "denied").json();
 

@@ -1,5 +1,5 @@
-//! `tollgate demo`, which runs a workload twice: without Tollgate ("naive") and with it. The runs here are too short to compare,
-//! so the tests only check that both work and leave no files.
+//! `tollgate demo`, which runs a workload twice: without Tollgate ("naive") and with it. The runs here are
+//! too short to compare, so the tests only check that both work and leave no files.
 
 use tempfile::TempDir;
 use tollgate_harness::free_base_port;
@@ -16,7 +16,8 @@ fn the_demo_finishes_tasks_with_and_without_tollgate_and_leaves_no_files() {
         demo.args(["--base-port", &free_base_port().to_string()]).env("TMPDIR", temp_dir.path());
         let comparison = run_to_exit(demo).assert_succeeds().json();
 
-        // Skip the run with Tollgate if the machine was so busy that more permits came too late than tasks were done.
+        // Skip the run with Tollgate if the machine was so busy that more permits came too late than tasks
+        // were done.
         let is_busy =
             comparison["tollgate"]["late_permits"].as_u64() > comparison["tollgate"]["done"].as_u64();
         let checked_sides: &[&str] = if is_busy { &["naive"] } else { &["naive", "tollgate"] };
@@ -27,7 +28,8 @@ fn the_demo_finishes_tasks_with_and_without_tollgate_and_leaves_no_files() {
         assert_eq!(temp_dir.path().read_dir().unwrap().count(), 0);
     }
 
-    // Require each figure in only one run, because a busy machine can stall through the whole simulated outage.
+    // Require each figure in only one run, because a busy machine can stall through the whole simulated
+    // outage.
     for figure in ["during_outage", "interactive_p95"] {
         assert!(runs.iter().any(|run| run[figure].as_f64() > Some(0.0)), "{figure}: {runs:?}");
     }

@@ -1,5 +1,5 @@
-//! Draining: after SIGTERM, a node reports that it is not ready and gives up leadership, but keeps serving for the `--drain`
-//! time.
+//! Draining: after SIGTERM, a node reports that it is not ready and gives up leadership, but keeps serving
+//! for the `--drain` time.
 
 use std::{
     io::{Read, Write},
@@ -13,8 +13,8 @@ use tollgate_harness::{Addresses, Process};
 
 use crate::harness::{Cluster, eventually, tollgate_command};
 
-/// Builds the command for a node with this drain time, and returns it with the node's addresses. Its id is 4, because a
-/// `Cluster` has the nodes 1 to 3.
+/// Builds the command for a node with this drain time, and returns it with the node's addresses. Its id is 4,
+/// because a `Cluster` has the nodes 1 to 3.
 fn node_command(directory: &TempDir, drain: &str) -> (Command, Addresses) {
     let addresses = Addresses::free();
     let mut node = tollgate_command();

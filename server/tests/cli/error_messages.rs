@@ -186,7 +186,8 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let path = directory.path().join("node.toml");
     let text = "[node]\nid = 1\n[cluster]\nmembers = [{ id = 1, peer = \"127.0.0.1:1\", client = \"127.0.0.1:2\" }]\n";
     fs::write(&path, text).unwrap();
-    // The node fails, because it has no `data_dir` and its id is not a member. The error reveals which id was used.
+    // The node fails, because it has no `data_dir` and its id is not a member. The error reveals which id was
+    // used.
     let start_and_fail = |args: &[&str]| {
         let mut command = tollgate_command();
         command.arg("server").args(args).env("TOLLGATE_CONFIG", &path).env("TOLLGATE_NODE_ID", "8");

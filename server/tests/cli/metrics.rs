@@ -35,7 +35,8 @@ fn nodes_export_the_activity_of_the_cluster_as_metrics() {
         cluster.run_cli(&[&["report", "test/metrics"], &work[..]].concat()).assert_succeeds_with("counted");
     }
 
-    // Refused reports must not count: a misspelled resource, a number that is too large, and no number at all.
+    // Refused reports must not count: a misspelled resource, a number that is too large, and no number at
+    // all.
     cluster
         .run_cli(&["report", "test/metrisc", "--dead-letters", "1"])
         .assert_fails_with(exit::NOT_FOUND, "did you mean `test/metrics`?");

@@ -1,5 +1,5 @@
-//! A vendor's 429 response can pause a single operation instead of the whole resource. These tests check how commands, HTTP
-//! routes and metrics show such a pause.
+//! A vendor's 429 response can pause a single operation instead of the whole resource. These tests check how
+//! commands, HTTP routes and metrics show such a pause.
 
 use serde_json::{Value, json};
 use tollgate_client::Answer;
@@ -18,7 +18,8 @@ refill_period = "1s"
 operations = ["search", "get"]
 "#;
 
-/// A cluster in which `search` is paused for 30 minutes. With the `slack` preset, a 429 pauses only the refused operation.
+/// A cluster in which `search` is paused for 30 minutes. With the `slack` preset, a 429 pauses only the
+/// refused operation.
 fn cluster_with_search_paused() -> Cluster {
     let cluster = Cluster::start();
     cluster.define_resources(RESOURCE_WITH_OPERATIONS);

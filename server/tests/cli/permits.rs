@@ -22,7 +22,8 @@ refill_amount = 3
 refill_period = "1h"
 "#;
 
-/// An *unanswered* call got no response and may still run at the vendor, so its slot stays taken for `unanswered_hold`.
+/// An *unanswered* call got no response and may still run at the vendor, so its slot stays taken for
+/// `unanswered_hold`.
 #[test]
 fn a_permit_released_as_unanswered_still_occupies_its_slot() {
     let cluster = Cluster::start();
@@ -169,7 +170,8 @@ fn a_repeated_request_id_is_charged_once_and_refused_if_the_request_differs() {
     let id = first["permit_id"].as_str().unwrap();
     cluster.run_cli(&["release", id, "--outcome", "not-sent"]).assert_succeeds_with("released");
 
-    // Allow a wait, because after a burst the bucket briefly holds back capacity for calls that reach the vendor late.
+    // Allow a wait, because after a burst the bucket briefly holds back capacity for calls that reach the
+    // vendor late.
     cluster
         .run_cli(&["acquire", "test/bucket", "--cost", "3", "--max-wait", "30s"])
         .assert_succeeds_with("granted");

@@ -48,7 +48,8 @@ fn a_plan_estimates_how_long_work_takes_and_changes_nothing() {
         "--step",
         "plan/slots,batch=101,takes=2s",
     ];
-    // Expect 100 s: 10 calls at once, and 1,000 more at 10 per second. Plan twice, to show that planning uses no capacity.
+    // Expect 100 s: 10 calls at once, and 1,000 more at 10 per second. Plan twice, to show that planning uses
+    // no capacity.
     for _ in 0..2 {
         let text = cluster.run_cli(&plan).assert_succeeds_with("1,010 records take 1m 40s, done at 20");
         let text = text.assert_succeeds_with("plan/rate:search takes longest").assert_prints("per_second");

@@ -179,8 +179,8 @@ fn the_preset_read_command_prints_the_rate_limit_details_parsed_from_a_vendor_re
             [&["read", "--file", path.to_str().unwrap(), "--at", "2026-11-22T10:00:00Z"], args].concat();
         run_preset_command(&args)
     };
-    // curl prints a proxy's headers before the vendor's. Only the last block counts, and lines of the body are not headers.
-    // The reset time is 7 s after `--at`.
+    // curl prints a proxy's headers before the vendor's. Only the last block counts, and lines of the body
+    // are not headers. The reset time is 7 s after `--at`.
     let response = "HTTP/1.1 200 Connection established\r\nX-RateLimit-Remaining: 9\r\n\r\n\
                   HTTP/2 429 \r\nx-ratelimit-remaining: 0\r\nx-ratelimit-reset: 1795341607\r\n\
                   x-ratelimit-limit: many\r\n\r\n{\"type\": 1}\nx-ratelimit-remaining: 7\n";
@@ -207,7 +207,8 @@ fn the_preset_read_command_prints_the_rate_limit_details_parsed_from_a_vendor_re
     assert_eq!(daily_refusal["code"], "DAILY");
     assert_eq!(daily_refusal["exhausted"][0], "daily");
 
-    // `concerns` narrows a refusal to some calls. HubSpot's applies to all calls, and Slack's only to one operation.
+    // `concerns` narrows a refusal to some calls. HubSpot's applies to all calls, and Slack's only to one
+    // operation.
     assert_eq!(daily_refusal["concerns"].as_array(), Some(&Vec::new()));
     explain_response("HTTP/2 429\n\n", &["slack"])
         .assert_succeeds_with("concerns      calls with the same operation");

@@ -153,7 +153,8 @@ fn the_sample_resources_are_listed_and_usable() {
 #[test]
 fn control_characters_in_a_description_are_escaped() {
     let cluster = Cluster::start();
-    // Try ASCII control characters, and then Unicode control characters, which TOML would allow without escapes.
+    // Try ASCII control characters, and then Unicode control characters, which TOML would allow without
+    // escapes.
     for description in [r"\u001b[2J\nall/fine  open\u0007", r#"\"\u009b31m\u202e\\"#] {
         cluster.define_resources(
             &ONE_RESOURCE.replace("\n\n[[", &format!("\ndescription = \"{description}\"\n[[")),

@@ -1,7 +1,7 @@
 //! How an operator sees and changes templates and their instances.
 //!
-//! A *template* such as `t/*` creates an *instance* with its own counters for each matching name that is used. An *override* is a
-//! resource that is defined explicitly under such a name.
+//! A *template* such as `t/*` creates an *instance* with its own counters for each matching name that is
+//! used. An *override* is a resource that is defined explicitly under such a name.
 
 use serde_json::{Value, json};
 use tollgate_harness::Process;
@@ -10,8 +10,8 @@ use crate::harness::{
     Cluster, daily_limit_toml, eventually, exit, get_json, get_text, post_json, resource_names,
 };
 
-/// The template `t/*` with 10 calls a day, and five instances: `t/spent` has used 10, `t/half` 5 and `t/quiet` 1. `t/paused` is
-/// paused, and `t/failing` has got a 500.
+/// The template `t/*` with 10 calls a day, and five instances: `t/spent` has used 10, `t/half` 5 and
+/// `t/quiet` 1. `t/paused` is paused, and `t/failing` has got a 500.
 fn cluster_with_five_instances() -> Cluster {
     let cluster = Cluster::start();
     cluster.define_resources(&daily_limit_toml("t/*", 10));
@@ -90,7 +90,8 @@ fn the_overview_shows_a_template_as_one_row_with_its_stopped_and_failing_instanc
         assert_eq!(get_json(&node, &format!("/v1/resources/{path}/why"))["sentences"][3], fullest);
     }
 
-    // Report a proxy's problem for the template. Every instance must show it, without counting the 7 failures for each.
+    // Report a proxy's problem for the template. Every instance must show it, without counting the 7 failures
+    // for each.
     let upstream = json!({ "resource": "t/*", "problem": "VENDOR_UNREACHABLE", "failures": { "502": 7 } });
     let report = json!({ "address": "proxy:7680", "period": "2s", "upstreams": [upstream] });
     eventually("the instances have the proxy's problem", || {

@@ -30,7 +30,8 @@ use crate::harness::{
 
 const TRACE_ID: u128 = 0x0af7651916cd43dd8448eb211c80319c;
 
-/// Made-up span ids that requests send as their parent, so that the tests can tell which request caused a span.
+/// Made-up span ids that requests send as their parent, so that the tests can tell which request caused a
+/// span.
 const FIRST_PARENT: u64 = 0xa1;
 const SECOND_PARENT: u64 = 0xa2;
 

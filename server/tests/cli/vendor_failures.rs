@@ -1,7 +1,7 @@
 //! How the command line and the nodes' logs show a vendor's failures and 429 responses.
 //!
-//! Repeated failures open the *circuit* breaker, which stops calls. After repeated 429s, calls are *paced*: spaced out at a
-//! reduced rate. `blue` and `green` name two API keys of one resource.
+//! Repeated failures open the *circuit* breaker, which stops calls. After repeated 429s, calls are *paced*:
+//! spaced out at a reduced rate. `blue` and `green` name two API keys of one resource.
 
 use tollgate_client::{Answer, Outcome};
 
@@ -28,8 +28,8 @@ impl Cluster {
     }
 }
 
-/// Returns the result of a command that has run while the key `green` was paced. A pace ends after some seconds, so a slow
-/// machine may need several tries.
+/// Returns the result of a command that has run while the key `green` was paced. A pace ends after some
+/// seconds, so a slow machine may need several tries.
 fn while_green_is_paced<T>(cluster: &Cluster, command: impl Fn() -> T) -> T {
     let acquire = |cost| cluster.run_cli(&["acquire", "test/vendor", "--key", "green", "--cost", cost]);
     let is_paced = || acquire("1").stdout.contains("are paced");
@@ -37,7 +37,8 @@ fn while_green_is_paced<T>(cluster: &Cluster, command: impl Fn() -> T) -> T {
     eventually("the pace outlasts a command", || {
         if !is_paced() {
             cluster.with_client(async |client| {
-                // The vendor refuses a burst, and spaced calls too. Then it accepts less than the limit, and refuses again.
+                // The vendor refuses a burst, and spaced calls too. Then it accepts less than the limit, and
+                // refuses again.
                 let green = |outcome| client.report("test/vendor").key("green").outcome(outcome);
                 for _ in 0..3 {
                     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -163,7 +164,8 @@ fn the_usage_command_shows_vendor_imposed_pauses_and_quota_used_outside_tollgate
         "`tollgate resource why hubspot/acme` says why what is left is not granted",
     );
 
-    // The vendor has counted 620,000 - 612,000 = 8,000 calls. This test has made two, so other clients have made 7,998.
+    // The vendor has counted 620,000 - 612,000 = 8,000 calls. This test has made two, so other clients have
+    // made 7,998.
     cluster
         .run_cli(&["resource", "usage", "hubspot/acme"])
         .assert_succeeds_with("search: held by the vendor for")

@@ -1,4 +1,5 @@
-//! `tollgate acquire … -- COMMAND`, which holds a permit while the command runs, and exits with the command's exit code.
+//! `tollgate acquire … -- COMMAND`, which holds a permit while the command runs, and exits with the command's
+//! exit code.
 
 use std::process::{Child, Stdio};
 
@@ -23,7 +24,8 @@ lease_default = "1s"
 grace = "0s"
 "#;
 
-/// A slot that stays taken for an hour after an *unanswered* call: a call that was interrupted, and may still run at the vendor.
+/// A slot that stays taken for an hour after an *unanswered* call: a call that was interrupted, and may still
+/// run at the vendor.
 const SLOT_WITH_LONG_HOLD: &str = r#"
 [[resource]]
 name = "test/slot"
@@ -98,7 +100,8 @@ fn the_slot_is_held_for_as_long_as_the_command_runs() {
     let cluster = Cluster::start();
     cluster.define_resources(ONE_SLOT);
     let marker = cluster.directory().join("stop");
-    // Keep the command running until the marker file exists. The test waits 2.5 s, so the 1 s lease must be renewed.
+    // Keep the command running until the marker file exists. The test waits 2.5 s, so the 1 s lease must be
+    // renewed.
     let script = format!("while [ ! -e {} ]; do sleep 0.1; done", marker.display());
     let mut acquire_process = cluster.spawn_with_slot(&script);
     eventually("the slot is held", || cluster.held_slots() == 1);

@@ -369,7 +369,8 @@ async fn a_node_that_restarts_with_an_empty_disk_exits_while_the_others_keep_gra
     let mut cluster = start_with_slots(4).await;
     let node = cluster.follower().await;
 
-    // An *incarnation* identifies a node's data directory. The cluster can notice a lost disk only after recording it.
+    // An *incarnation* identifies a node's data directory. The cluster can notice a lost disk only after
+    // recording it.
     let recorded = async {
         loop {
             let members = cluster.node(node).status.borrow().members.clone();

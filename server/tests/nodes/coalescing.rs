@@ -1,5 +1,5 @@
-//! Tests coalescing on real nodes, with a crashed holder and a killed leader. Of all requests with the same key, one gets the
-//! permit and makes the call. The others wait, and receive its result.
+//! Tests coalescing on real nodes, with a crashed holder and a killed leader. Of all requests with the same
+//! key, one gets the permit and makes the call. The others wait, and receive its result.
 
 use std::{
     sync::{

@@ -163,7 +163,8 @@ proptest! {
         }
     }
 
-    // Damage the state without a checksum around it, because another version could write unexpected state with a valid checksum.
+    // Damage the state without a checksum around it, because another version could write unexpected state
+    // with a valid checksum.
     #[test]
     fn a_damaged_state_machine_that_still_decodes_can_apply_an_entry(bytes in damaged(machine().encode())) {
         if let Ok(mut machine) = Machine::decode(&bytes) {

@@ -1,4 +1,5 @@
-//! Measures the cost of many waiting requests on real processes. `docs/operating/sizing.md` gives their memory.
+//! Measures the cost of many waiting requests on real processes. `docs/operating/sizing.md` gives their
+//! memory.
 //!
 //! `just bench-parked` runs it.
 
@@ -37,7 +38,8 @@ async fn main() {
     }
 }
 
-/// Queues `waiting` requests behind a single slot. Prints their memory, and the time from a release to the next grant.
+/// Queues `waiting` requests behind a single slot. Prints their memory, and the time from a release to the
+/// next grant.
 async fn measure(waiting: usize) {
     let processes = Processes::start().await;
     let queue_max = 200_000;
@@ -88,7 +90,8 @@ async fn measure(waiting: usize) {
     streams.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// Passes the slot from one waiting request to the next, `count` times. Returns the sorted times from release to grant.
+/// Passes the slot from one waiting request to the next, `count` times. Returns the sorted times from release
+/// to grant.
 async fn time_handovers(
     permits: &mut PermitServiceClient<Channel>,
     mut held: GrantedPermit,

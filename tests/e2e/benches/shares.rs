@@ -120,7 +120,8 @@ fn latency_ms(range: RangeInclusive<u64>) -> RangeInclusive<Duration> {
     Duration::from_millis(*range.start())..=Duration::from_millis(*range.end())
 }
 
-/// Measures and prints one row. The first period is excluded from the share, because it includes the initial burst.
+/// Measures and prints one row. The first period is excluded from the share, because it includes the initial
+/// burst.
 async fn measure(client: &Client, name: String, row: Row) {
     let limits = vec![Limit { name: "limit".to_owned(), kind: Some(row.limit), ..Limit::default() }];
     let resource = Resource { name: name.clone(), limits, ..Resource::default() };

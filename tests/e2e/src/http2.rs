@@ -44,7 +44,8 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&frame_header(length, kind, flags, stream), payload].concat()
 }
 
-/// Encodes a frame header that declares any length. It has 3 bytes of length, the kind, the flags, and 4 bytes of stream id.
+/// Encodes a frame header that declares any length. It has 3 bytes of length, the kind, the flags, and 4
+/// bytes of stream id.
 pub fn frame_header(length: u32, kind: u8, flags: u8, stream: u32) -> [u8; 9] {
     let [_, a, b, c] = length.to_be_bytes();
     let [d, e, f, g] = stream.to_be_bytes();
@@ -84,7 +85,8 @@ fn hpack_string(text: &str) -> Vec<u8> {
     match u8::try_from(text.len()) {
         Ok(length @ 0..127) => bytes.push(length),
         _ => {
-            // 127 means that the rest of the length follows, 7 bits in each byte. The top bit announces another byte.
+            // 127 means that the rest of the length follows, 7 bits in each byte. The top bit announces
+            // another byte.
             bytes.push(127);
             let mut rest = text.len() - 127;
             while rest >= 128 {

@@ -19,14 +19,16 @@ pub use self::stalls::{StallMonitor, Stalls};
 /// The maximum number of tries on a stalling machine.
 const TRIES: usize = 3;
 
-/// Runs a trial that measures performance, such as the share of a limit that workers use. The trial returns `Err` if it
-/// falls short of its target. The trial is then repeated if the machine stalled. A failed `assert!` is never retried.
+/// Runs a trial that measures performance, such as the share of a limit that workers use. The trial returns
+/// `Err` if it falls short of its target. The trial is then repeated if the machine stalled. A failed
+/// `assert!` is never retried.
 ///
-/// If the machine stalls in every try, the trial is reported as skipped. That is a failure with `CI=true` and in full runs, which
-/// have the machine to themselves.
+/// If the machine stalls in every try, the trial is reported as skipped. That is a failure with `CI=true` and
+/// in full runs, which have the machine to themselves.
 ///
 /// # Panics
-/// If the trial falls short on a machine that did not stall, or if the machine always stalls and skipping is not allowed.
+/// If the trial falls short on a machine that did not stall, or if the machine always stalls and skipping is
+/// not allowed.
 pub async fn assert_meets_target(trial: impl AsyncFn() -> Result<(), String>) {
     let is_ci = env::var("CI").is_ok_and(|value| value == "true");
     let has_passed = retry_if_machine_stalls(trial).await;
@@ -35,17 +37,20 @@ pub async fn assert_meets_target(trial: impl AsyncFn() -> Result<(), String>) {
     }
 }
 
-/// Whether this is a full run (`just e2e`), which takes minutes on a quiet machine, instead of the default quick run.
+/// Whether this is a full run (`just e2e`), which takes minutes on a quiet machine, instead of the default
+/// quick run.
 pub fn is_full_run() -> bool {
     env::var_os("TOLLGATE_E2E_LONG").is_some()
 }
 
-/// Whether tests judge how much of a limit was used. That needs a quiet machine, which `.ci/run --all` provides.
+/// Whether tests judge how much of a limit was used. That needs a quiet machine, which `.ci/run --all`
+/// provides.
 pub fn judges_shares() -> bool {
     env::var_os("TOLLGATE_TEST_ALL").is_some() || is_full_run()
 }
 
-/// Returns whether the trial met its bounds in one of its tries. `false` means that the machine stalled in every try.
+/// Returns whether the trial met its bounds in one of its tries. `false` means that the machine stalled in
+/// every try.
 ///
 /// # Panics
 /// If the trial falls short on a machine that did not stall.

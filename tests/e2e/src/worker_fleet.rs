@@ -1,4 +1,5 @@
-//! A fleet of workers in several processes, each with a client of its own, that calls a mock vendor through Tollgate.
+//! A fleet of workers in several processes, each with a client of its own, that calls a mock vendor through
+//! Tollgate.
 
 use std::{mem, path::PathBuf, process::Stdio};
 

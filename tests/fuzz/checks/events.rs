@@ -1,7 +1,8 @@
 //! Fuzzes how `tollgate_vendors::body::BodyReader` reads server-sent events.
 //!
-//! The reader, which `json::scan` runs, returns one *piece* for each JSON document: an excerpt of selected values. This check
-//! also splits the stream with a simple reference parser, and scans each event alone. Both ways must give the same pieces.
+//! The reader, which `json::scan` runs, returns one *piece* for each JSON document: an excerpt of selected
+//! values. This check also splits the stream with a simple reference parser, and scans each event alone. Both
+//! ways must give the same pieces.
 
 use serde_json::Value;
 use tollgate_vendors::body::Piece;
@@ -44,8 +45,9 @@ fn contains_in_order(pieces: &[Piece], expected: &[Piece]) -> bool {
     expected.iter().all(|piece| remaining.any(|candidate| candidate == piece))
 }
 
-/// The reference parser. Returns the data of each event, as the HTML standard defines it, with two exceptions: the last event
-/// needs no empty line, and a line that begins with `{` makes the rest of the stream one document.
+/// The reference parser. Returns the data of each event, as the HTML standard defines it, with two
+/// exceptions: the last event needs no empty line, and a line that begins with `{` makes the rest of the
+/// stream one document.
 fn split_events(stream: &str) -> Vec<String> {
     let stream = stream.replace("\r\n", "\n").replace('\r', "\n");
     let events_end = stream.find("\n{").map_or(stream.len(), |at| at + 1);

@@ -11,10 +11,11 @@ const BYTEWISE_BYTES_MAX: usize = 256;
 /// Expansion stops at this length, which is beyond every bound of the parsers.
 const BODY_BYTES_MAX: usize = 40 << 10;
 
-/// Expands each padding byte 0x01 into 170 letters, and each byte 0x02 into 8,180. Other bytes stay as they are.
+/// Expands each padding byte 0x01 into 170 letters, and each byte 0x02 into 8,180. Other bytes stay as they
+/// are.
 ///
-/// Fuzzers prefer short inputs, which would never reach the parsers' size limits. Three short runs are just under 512 bytes, and
-/// a long run is just under 8 KiB, so a few more bytes cross those sizes.
+/// Fuzzers prefer short inputs, which would never reach the parsers' size limits. Three short runs are just
+/// under 512 bytes, and a long run is just under 8 KiB, so a few more bytes cross those sizes.
 pub fn expand_padding(input: &[u8]) -> Vec<u8> {
     let mut body = Vec::with_capacity(input.len());
     for &byte in input {

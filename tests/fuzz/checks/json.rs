@@ -1,6 +1,8 @@
-//! Checks that the streaming JSON scanner finds the same values as `serde_json`, both for excerpts of responses and for prompts.
+//! Checks that the streaming JSON scanner finds the same values as `serde_json`, both for excerpts of
+//! responses and for prompts.
 //!
-//! An *excerpt* is a copy of a document with only the values at selected paths. A *prompt* is the body of a request to an LLM.
+//! An *excerpt* is a copy of a document with only the values at selected paths. A *prompt* is the body of a
+//! request to an LLM.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +58,8 @@ fn check_response_scanner(body: &[u8], document: Option<&Value>) {
     assert_eq!(data_count, with_data.count() as u64);
 }
 
-/// Reads the body as a request to OpenAI. Compares the result with `document`, if `serde_json` could provide one.
+/// Reads the body as a request to OpenAI. Compares the result with `document`, if `serde_json` could provide
+/// one.
 fn check_prompt_reader(body: &[u8], document: Option<&Value>) {
     let form = Presets::embedded().get("openai").unwrap().usage.as_ref().unwrap();
     let prompt = parse_whole_and_chunked(body, |chunks| {
@@ -64,7 +67,8 @@ fn check_prompt_reader(body: &[u8], document: Option<&Value>) {
         chunks.iter().for_each(|chunk| reader.feed(chunk));
         reader.finish()
     });
-    // Even if nothing is in the vendor's prompt cache, the estimate of uncached tokens must not exceed that of all input tokens.
+    // Even if nothing is in the vendor's prompt cache, the estimate of uncached tokens must not exceed that
+    // of all input tokens.
     assert!(prompt.uncached(|_| false) <= prompt.first_guess());
 
     let Some(document) = document else { return };
@@ -93,7 +97,8 @@ pub fn scan(chunks: &[&[u8]]) -> Scan {
     Scan { pieces, data_count: reader.count() }
 }
 
-/// Asserts that the excerpt has only the document's values under `KEPT_PATHS`, and all of them if they are small enough.
+/// Asserts that the excerpt has only the document's values under `KEPT_PATHS`, and all of them if they are
+/// small enough.
 fn check_excerpt(excerpt: &Value, document: &Value) {
     let found = leaves(excerpt);
     let mut expected = leaves(document);
@@ -135,8 +140,8 @@ fn estimated_bytes(leaves: &Leaves<'_>) -> usize {
     bytes
 }
 
-/// Parses the body if both parsers must agree on it: it is an object or a list, is within the scanner's size limits, and repeats
-/// no field name within an object. JSON does not define what a repeated name means.
+/// Parses the body if both parsers must agree on it: it is an object or a list, is within the scanner's size
+/// limits, and repeats no field name within an object. JSON does not define what a repeated name means.
 fn parse_if_comparable(body: &[u8]) -> Option<Value> {
     let document: Value = serde_json::from_slice(body).ok()?;
     if !document.is_object() && !document.is_array() {

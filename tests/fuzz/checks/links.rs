@@ -1,4 +1,5 @@
-//! Checks that the proxy's link scanner changes only links, regardless of the JSON's whitespace, escapes and chunk boundaries.
+//! Checks that the proxy's link scanner changes only links, regardless of the JSON's whitespace, escapes and
+//! chunk boundaries.
 //!
 //! The scanner rewrites links in a vendor's response, so that they point to the proxy.
 
@@ -17,7 +18,8 @@ use super::{
 /// Up to this body size, no string exceeds the maximum length of a link, however the JSON is escaped.
 const COMPARED_BYTES_MAX: usize = 8 << 10;
 
-/// Rewrites `http://v.example` to `http://proxy/v`. It uses Zendesk's preset, which declares that `url` fields hold links.
+/// Rewrites `http://v.example` to `http://proxy/v`. It uses Zendesk's preset, which declares that `url`
+/// fields hold links.
 static LINKS: LazyLock<Links> = LazyLock::new(|| {
     let preset = Presets::embedded().get("zendesk").cloned().map(Arc::new);
     Links::new(&"http://v.example".parse().unwrap(), "http://proxy/v", preset)

@@ -1,8 +1,9 @@
 //! The checks of the fuzz targets. Each takes any bytes, and panics if a parser reads them wrongly.
 //!
-//! `tests/fuzz/run` fuzzes them. The `bodies` test of `server/common/vendors` also includes this module, and runs the checks on
-//! their *seeds*: the example inputs in `tests/fuzz/seeds`. So ordinary builds compile and lint them. `links.rs` is not listed
-//! here, because it needs private code of the proxy, whose tests include it instead.
+//! `tests/fuzz/run` fuzzes them. The `bodies` test of `server/common/vendors` also includes this module, and
+//! runs the checks on their *seeds*: the example inputs in `tests/fuzz/seeds`. So ordinary builds compile and
+//! lint them. `links.rs` is not listed here, because it needs private code of the proxy, whose tests include
+//! it instead.
 
 pub mod events;
 pub mod input;

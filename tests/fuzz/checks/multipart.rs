@@ -1,5 +1,6 @@
-//! Checks the streaming readers of two kinds of multipart bodies. A *batch* has an HTTP message in each part, and its reader must
-//! agree with the simple parser in this file. A *form* is an upload to an LLM vendor, and its reader must find the `model` field.
+//! Checks the streaming readers of two kinds of multipart bodies. A *batch* has an HTTP message in each part,
+//! and its reader must agree with the simple parser in this file. A *form* is an upload to an LLM vendor, and
+//! its reader must find the `model` field.
 
 use tollgate_vendors::{
     batch::{BatchFormat, PartResponse},
@@ -37,7 +38,8 @@ fn check_batch(body: &[u8]) {
     }
 }
 
-/// Checks that the model of a form is found, whatever the file contains, and whether the model or the file comes first.
+/// Checks that the model of a form is found, whatever the file contains, and whether the model or the file
+/// comes first.
 fn check_upload(file: &[u8]) {
     if file.windows(BOUNDARY.len()).any(|window| window == BOUNDARY.as_bytes()) {
         return;
@@ -63,7 +65,8 @@ fn read_model(chunks: &[&[u8]]) -> Option<String> {
     reader.finish()
 }
 
-/// The reference parser for batches. Returns the responses between the boundaries, which are the lines that begin with `--`.
+/// The reference parser for batches. Returns the responses between the boundaries, which are the lines that
+/// begin with `--`.
 fn parse_batch(body: &[u8]) -> Vec<Piece> {
     let lines = body.split_inclusive(|byte| *byte == b'\n');
     let lines: Vec<_> = lines.map(|line| &line[..line.len().min(BODY_BYTES_MAX)]).collect();
@@ -73,7 +76,8 @@ fn parse_batch(body: &[u8]) -> Vec<Piece> {
     parts.into_iter().filter_map(parse_part).map(Piece::Part).collect()
 }
 
-/// Parses the lines of one part: its own headers, a blank line, and an HTTP response with status line, headers and body.
+/// Parses the lines of one part: its own headers, a blank line, and an HTTP response with status line,
+/// headers and body.
 fn parse_part(part: &[&[u8]]) -> Option<PartResponse> {
     let is_blank = |line: &&[u8]| line.trim_ascii().is_empty();
     let (part_headers, rest) = part.split_at(part.iter().position(is_blank)?);

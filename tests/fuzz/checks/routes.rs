@@ -1,8 +1,8 @@
-//! Checks the matching of URL paths against route patterns, such as `/contacts/{id}/**`, by comparing it with the simple matcher
-//! in this file. The input has a pattern on its first line, followed by a path.
+//! Checks the matching of URL paths against route patterns, such as `/contacts/{id}/**`, by comparing it with
+//! the simple matcher in this file. The input has a pattern on its first line, followed by a path.
 //!
-//! The first line is also tried as a text template, a JSON pointer, a model pattern and an origin pattern. Each must survive
-//! being printed and parsed again.
+//! The first line is also tried as a text template, a JSON pointer, a model pattern and an origin pattern.
+//! Each must survive being printed and parsed again.
 
 use std::{fmt::Display, str::FromStr};
 
@@ -23,8 +23,8 @@ pub fn check(input: &[u8]) {
     check_round_trip::<Pointer>(pattern);
     check_round_trip::<ModelPattern>(pattern);
 
-    // For an origin with `{tenant}` in its host, `path` serves as the tenant's name. It must become exactly the host's first
-    // label.
+    // For an origin with `{tenant}` in its host, `path` serves as the tenant's name. It must become exactly
+    // the host's first label.
     if let Some(origins) = check_round_trip::<OriginPattern>(pattern).filter(OriginPattern::has_tenant)
         && let Ok(origin) = origins.of(path)
     {
@@ -69,7 +69,8 @@ fn route_table(pattern: &str) -> Routes {
     route::read(&mut reader, &mut Section::root(&table))
 }
 
-/// The reference matcher. `**` matches any number of segments, `{name}` one segment, and `*` any text within a segment.
+/// The reference matcher. `**` matches any number of segments, `{name}` one segment, and `*` any text within
+/// a segment.
 fn matches(pattern: &[String], path: &[String]) -> bool {
     match (pattern, path) {
         ([any, rest @ ..], _) if any == "**" => {

@@ -1,5 +1,6 @@
-//! Checks the parsers of durations and of *short limits*, which are limits in a notation such as `100/10s`. Both must survive
-//! being printed and parsed again. A limit's amount must also equal the number that `first_number` finds independently.
+//! Checks the parsers of durations and of *short limits*, which are limits in a notation such as `100/10s`.
+//! Both must survive being printed and parsed again. A limit's amount must also equal the number that
+//! `first_number` finds independently.
 
 use tollgate_definitions::{duration, short_limit::ShortLimit, text::visible};
 
@@ -14,7 +15,8 @@ pub fn check(input: &[u8]) {
     let amount = match limit {
         ShortLimit::Rate { amount, period } | ShortLimit::EvenRate { amount, period } => {
             assert!(!period.is_zero());
-            // The limit's generated name must state its period: `per-minute` becomes `1minute`, which is parsed as a duration.
+            // The limit's generated name must state its period: `per-minute` becomes `1minute`, which is
+            // parsed as a duration.
             let name = limit.name().replace("per-", "").replace("-evenly", "").replace("millisecond", "ms");
             let count = if name.starts_with(|first: char| first.is_ascii_digit()) { "" } else { "1" };
             assert_eq!(duration::parse(&format!("{count}{name}")), Ok(period));
@@ -32,14 +34,16 @@ fn first_number(text: &str) -> Option<u128> {
     let groups: Vec<_> = number.split(|character| !is_digit(character)).collect();
     let (whole, fraction) = groups.split_at(groups.len() - usize::from(has_fraction(number)));
 
-    // Stay in integers: `1.5k` is 15 × 1,000 / 10. Each group after a thousands separator must have three digits.
+    // Stay in integers: `1.5k` is 15 × 1,000 / 10. Each group after a thousands separator must have three
+    // digits.
     let scale = 10_u128.checked_pow(fraction.concat().len() as u32)?;
     let scaled = groups.concat().parse::<u128>().ok()?.checked_mul(first_multiplier(rest))?;
     let has_valid_groups = whole[1..].iter().all(|group| group.len() == 3);
     (has_valid_groups && scaled.is_multiple_of(scale)).then_some(scaled / scale)
 }
 
-/// Splits `at most 1.5k/s` into `1.5` and `k/s`. The number ends with the last digit before a letter or a slash.
+/// Splits `at most 1.5k/s` into `1.5` and `k/s`. The number ends with the last digit before a letter or a
+/// slash.
 fn split_after_number(text: &str) -> Option<(&str, &str)> {
     let text = &text[text.find(is_digit)?..];
     let unit_start =
@@ -62,7 +66,8 @@ fn first_multiplier(text: &str) -> u128 {
     1
 }
 
-/// Whether the last separator is a decimal mark: the only dot (`1,000.5`), or a comma after other separators (`1.000,5`).
+/// Whether the last separator is a decimal mark: the only dot (`1,000.5`), or a comma after other separators
+/// (`1.000,5`).
 fn has_fraction(number: &str) -> bool {
     let separators: Vec<_> = number.chars().filter(|character| !is_digit(*character)).collect();
     match &separators[..] {

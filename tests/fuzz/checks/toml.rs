@@ -24,7 +24,8 @@ pub fn check(input: &[u8]) {
         }
     };
 
-    // The `toml` crate also refuses a number that is out of range. Tollgate's reader does that when it reads the key.
+    // The `toml` crate also refuses a number that is out of range. Tollgate's reader does that when it reads
+    // the key.
     if let Ok(expected) = &expected {
         check_values(&mut Reader::new(&text), Section::root(&table), expected);
     }

@@ -1,6 +1,7 @@
 //! Compiles the checks for the fuzz targets.
 //!
-//! The proxy's link scanner is private, and the whole proxy takes minutes to build. So this crate compiles only the scanner's files.
+//! The proxy's link scanner is private, and the whole proxy takes minutes to build. So this crate compiles
+//! only the scanner's files.
 
 #![allow(dead_code, reason = "the checks use only a part of the proxy's files")]
 

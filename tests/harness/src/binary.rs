@@ -2,7 +2,8 @@
 
 use std::{env, ffi::OsStr, path::PathBuf, process::Command};
 
-/// The environment variable with the path of a server to test, instead of the one that was built with this program.
+/// The environment variable with the path of a server to test, instead of the one that was built with this
+/// program.
 pub const SERVER_VARIABLE: &str = "TOLLGATE";
 
 /// Finds the binary: at the path in [`SERVER_VARIABLE`], or else in cargo's output directory.
@@ -14,7 +15,8 @@ pub fn server() -> Result<PathBuf, String> {
         return Ok(named.into());
     }
     let this = env::current_exe().map_err(|error| error.to_string())?;
-    // Look beside this program, and one directory up, because cargo puts tests into `deps` below the binaries.
+    // Look beside this program, and one directory up, because cargo puts tests into `deps` below the
+    // binaries.
     let candidates = this.ancestors().skip(1).take(2).map(|directory| directory.join("tollgate"));
     candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
         format!("there is no server beside {}: run `cargo build`, or set {SERVER_VARIABLE}", this.display())

@@ -1,7 +1,8 @@
-//! Starts nodes for the tests and benchmarks in Rust. The Python package in the same folder starts them for Python.
+//! Starts nodes for the tests and benchmarks in Rust. The Python package in the same folder starts them for
+//! Python.
 //!
-//! A [`Cluster`] runs its nodes on threads of the test, which can look inside them. [`Processes`] runs the real binary. A test of
-//! the command line builds its own command from [`Addresses`].
+//! A [`Cluster`] runs its nodes on threads of the test, which can look inside them. [`Processes`] runs the
+//! real binary. A test of the command line builds its own command from [`Addresses`].
 
 mod addresses;
 pub mod binary;

@@ -1,7 +1,7 @@
 //! Ports that no other test has.
 //!
-//! They are below the range for outgoing connections, which could take a port while its node is down. Suites in other processes
-//! look for ports too, so each claims a port by holding the UDP port of the same number.
+//! They are below the range for outgoing connections, which could take a port while its node is down. Suites
+//! in other processes look for ports too, so each claims a port by holding the UDP port of the same number.
 
 use std::{
     collections::VecDeque,

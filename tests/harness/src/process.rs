@@ -94,7 +94,8 @@ impl Process {
     pub fn processor_time(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()));
         let stat = stat.expect("the state of a running process");
-        // The 12th and 13th fields after the parenthesized name are the user time and the system time (proc(5)).
+        // The 12th and 13th fields after the parenthesized name are the user time and the system time
+        // (proc(5)).
         let (_, fields) = stat.rsplit_once(')').expect("the name in parentheses");
         let ticks = fields.split_whitespace().skip(11).take(2);
         let ticks: u64 = ticks.map(|ticks| ticks.parse::<u64>().expect("a number of ticks")).sum();

@@ -22,7 +22,8 @@ pub fn resource_with_slots(name: &str, slots: u32) -> Resource {
     Resource { name: name.to_owned(), limits: vec![limit], ..Resource::default() }
 }
 
-/// A resource whose limit is too high for any test to reach. It stores no permits, because `settle_within` is zero.
+/// A resource whose limit is too high for any test to reach. It stores no permits, because `settle_within` is
+/// zero.
 pub fn unlimited_resource(name: &str) -> Resource {
     let bucket = TokenBucket { capacity: 1_000_000_000, refill_amount: 1, refill_period: seconds(3600) };
     let limit =

@@ -1,6 +1,7 @@
 //! Bounds how many tests of one process run a cluster at the same time.
 //!
-//! With many test threads, the clusters would otherwise run out of files, and starve each other into elections.
+//! With many test threads, the clusters would otherwise run out of files, and starve each other into
+//! elections.
 
 use std::{
     cell::RefCell,
@@ -32,7 +33,8 @@ thread_local! {
 pub struct Turn(());
 
 impl Turn {
-    /// Blocks until a turn is free. The clusters of one test share a turn, so that a test never waits for itself.
+    /// Blocks until a turn is free. The clusters of one test share a turn, so that a test never waits for
+    /// itself.
     pub fn take() -> Arc<Turn> {
         if let Some(turn) = CURRENT_TURN.with_borrow(Weak::upgrade) {
             return turn;

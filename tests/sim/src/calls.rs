@@ -2,9 +2,9 @@
 //!
 //! Either message can be lost, and either side can go away before the other notices.
 //!
-//! A call here is an RPC to a Tollgate node, not a request to a vendor. Its normal path has four steps, with simulated time
-//! between them: `send_call`, `receive_call`, `on_node_reply` and `deliver_reply`. If the sender gives up first (`time_out_call`),
-//! the node learns of that later (`deliver_cancellation`).
+//! A call here is an RPC to a Tollgate node, not a request to a vendor. Its normal path has four steps, with
+//! simulated time between them: `send_call`, `receive_call`, `on_node_reply` and `deliver_reply`. If the
+//! sender gives up first (`time_out_call`), the node learns of that later (`deliver_cancellation`).
 //!
 //! Each attempt of a command is one operation (`op`) in the history.
 
@@ -111,7 +111,8 @@ impl CallInFlight {
 }
 
 impl Calls {
-    /// Finds an overdue call: it was sent before `sent_before`, cannot be queued, and `node` has not replied to it.
+    /// Finds an overdue call: it was sent before `sent_before`, cannot be queued, and `node` has not replied
+    /// to it.
     pub(super) fn find_overdue(&self, node: NodeId, sent_before: Nanos) -> Option<CallNumber> {
         let is_overdue =
             |open: &CallInFlight| open.is_at(node) && !open.may_wait && open.sent_at < sent_before;
@@ -247,8 +248,8 @@ impl Simulation {
         open.stage = Stage::Finished;
         let node = open.node;
         let is_lost = open.loses_reply;
-        // Record which vendor's rules the node has returned for a permit. Skip a client that timed out: it has reported to
-        // another node, and may have released the permit since.
+        // Record which vendor's rules the node has returned for a permit. Skip a client that timed out: it
+        // has reported to another node, and may have released the permit since.
         if open.is_awaited()
             && let Some(permit) = open.rules_query_for
         {

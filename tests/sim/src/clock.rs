@@ -13,7 +13,8 @@ const BEGINNING_NS: i64 = 1_750_000_000_000_000_000;
 /// The clocks of one machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
-    // The monotonic clock showed `base_reading` at the real time `base_real_time`, and has drifted by `drift_ppm` since.
+    // The monotonic clock showed `base_reading` at the real time `base_real_time`, and has drifted by
+    // `drift_ppm` since.
     base_real_time: Nanos,
     base_reading: Nanos,
     drift_ppm: i64,

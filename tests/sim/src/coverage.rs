@@ -76,7 +76,8 @@ pub const REQUIRED: &[&str] = &[
     "upgraded while it ran",
     "converged after healing",
     "leader replaced after healing",
-    // Client events. A zombie is a permit that is used after its lease, and a herd is a burst of simultaneous requests.
+    // Client events. A zombie is a permit that is used after its lease, and a herd is a burst of simultaneous
+    // requests.
     "granted",
     "denied",
     "replayed",
@@ -139,7 +140,8 @@ pub const REQUIRED: &[&str] = &[
     "snapshot installed during a change of a template",
     "node restarted during a change of a template",
     "election won during a change of a template",
-    // Cases that checkers examined. S1 or L3 names a safety or liveness guarantee, which `check/mod.rs` lists.
+    // Cases that checkers examined. S1 or L3 names a safety or liveness guarantee, which `check/mod.rs`
+    // lists.
     "S1 debits in cluster time",
     "S1 remaining amounts of buckets",
     "S1 grants in real time",

@@ -1,6 +1,7 @@
 //! Simulates power failures: of one machine, of all machines, or at a critical moment.
 //!
-//! A fault for a critical moment stays *pending* until that moment comes. It is dropped if the simulation `is_healed` by then.
+//! A fault for a critical moment stays *pending* until that moment comes. It is dropped if the simulation
+//! `is_healed` by then.
 
 use tollgate_replica::members::NodeId;
 
@@ -16,7 +17,8 @@ impl Simulation {
         self.crash_node(id, downtime_ms);
     }
 
-    /// Cuts a machine's power, which loses a random suffix of its unsynced writes. Restarts it after `downtime_ms`.
+    /// Cuts a machine's power, which loses a random suffix of its unsynced writes. Restarts it after
+    /// `downtime_ms`.
     pub(super) fn crash_node(&mut self, id: NodeId, downtime_ms: u64) {
         let surviving_writes = self.draw_surviving_writes(id);
         self.cut_power(id, surviving_writes);
@@ -46,8 +48,8 @@ impl Simulation {
         }
     }
 
-    /// Triggers a pending [`super::faults::Fault::CrashDuringSnapshotInstall`], before the snapshot that the process
-    /// installs is synced.
+    /// Triggers a pending [`super::faults::Fault::CrashDuringSnapshotInstall`], before the snapshot that the
+    /// process installs is synced.
     pub(super) fn maybe_crash_during_install(&mut self, process: ProcessId) {
         let Some(downtime_ms) = self.install_crash_downtime_ms.take() else { return };
         if !self.is_healed {
@@ -56,8 +58,8 @@ impl Simulation {
         }
     }
 
-    /// Runs the second half of a pending [`super::faults::Fault::InterruptElection`] on a node that has just won an
-    /// election.
+    /// Runs the second half of a pending [`super::faults::Fault::InterruptElection`] on a node that has just
+    /// won an election.
     ///
     /// The first half isolated the former leader. Now that node is reconnected, the winner is isolated
     /// instead, and all other nodes restart without their unsynced writes.

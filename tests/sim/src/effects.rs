@@ -1,6 +1,7 @@
 //! Performs the replicas' effects, with the delays and faults of the scenario.
 //!
-//! A `NodeId` names a machine, and a `ProcessId` one of its successive processes. A `Beat` is a node's periodic status report.
+//! A `NodeId` names a machine, and a `ProcessId` one of its successive processes. A `Beat` is a node's
+//! periodic status report.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -58,7 +59,8 @@ impl Simulation {
             Effect::Observe(Observation::GaveUp { .. }) => self.coverage.hit("waiter left before its turn"),
             // The simulation does not compute work estimates or metrics.
             Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Plan { .. } | Effect::Members(_) => {}
-            // A real node forwards an undelivered permit to the leader. Here it expires, which the checkers must accept too.
+            // A real node forwards an undelivered permit to the leader. Here it expires, which the checkers
+            // must accept too.
             Effect::GiveBack(_) => {}
             Effect::Stopped => self.on_process_exit(id, Ok(())),
         }
@@ -228,7 +230,8 @@ impl Simulation {
         self.deliver_to_replica(to, Event::Peer(event));
     }
 
-    /// Registers member `id`'s incarnation, which identifies its disk, if `receiver` leads and does not know it yet.
+    /// Registers member `id`'s incarnation, which identifies its disk, if `receiver` leads and does not know
+    /// it yet.
     fn register_incarnation(&mut self, receiver: NodeId, id: NodeId) {
         let Some(running) = self.running(receiver) else { return };
         let member = running.replica.machine().members().by_id.get(&id);

@@ -13,7 +13,8 @@ pub struct Failure {
     pub message: String,
 }
 
-/// The checks that the simulator makes itself, besides the checkers. `docs/internals/testing.md` explains them.
+/// The checks that the simulator makes itself, besides the checkers. `docs/internals/testing.md` explains
+/// them.
 pub const SIMULATOR_CHECKS: &[&str] = &[
     "convergence",
     "determinism",

@@ -1,6 +1,8 @@
-//! Draws the faults of a run and their times. They are drawn in advance, so that a failing scenario can be minimised.
+//! Draws the faults of a run and their times. They are drawn in advance, so that a failing scenario can be
+//! minimised.
 //!
-//! Most functions use their own random stream, so that adding a kind of fault does not change the other faults of a seed.
+//! Most functions use their own random stream, so that adding a kind of fault does not change the other
+//! faults of a seed.
 
 use super::{
     faults::{Fault, PlannedFault, Target},
@@ -108,8 +110,8 @@ pub fn draw_restriction_lifts(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
     planned
 }
 
-/// Adapts the faults to a cluster whose nodes begin without ids: no operator changes the members, and more disks are wiped.
-/// `must_heal` says that the run checks liveness, which rules out `WipeMajority`.
+/// Adapts the faults to a cluster whose nodes begin without ids: no operator changes the members, and more
+/// disks are wiped. `must_heal` says that the run checks liveness, which rules out `WipeMajority`.
 pub fn adapt_to_newcomers(planned: &mut Vec<PlannedFault>, seed: u64, end_ms: u64, must_heal: bool) {
     use Fault::{AddPhantomMember, CorruptLog, LoseLog, RemoveMember, RemoveWrongMember};
     planned.retain(|planned| {

@@ -234,8 +234,8 @@ pub enum Fault {
         #[serde(rename = "lasts")]
         duration_ms: u64,
     },
-    /// Temporarily adds a burst limit to the fleet's resource, and shortens the time within which calls must reach the
-    /// vendor.
+    /// Temporarily adds a burst limit to the fleet's resource, and shortens the time within which calls must
+    /// reach the vendor.
     #[serde(rename = "hurry")]
     LowerDispatchTolerance {
         /// The duration of the fault.

@@ -25,7 +25,8 @@ impl Simulation {
         FinalState { at: self.now, healed_at, held: self.held_slots(), nodes: self.positions() }
     }
 
-    /// Returns the slots that live permits hold according to the leader, or `None` if there is no current leader.
+    /// Returns the slots that live permits hold according to the leader, or `None` if there is no current
+    /// leader.
     fn held_slots(&self) -> Option<Vec<HeldSlot>> {
         let running = self.leader().and_then(|id| self.running(id))?;
         // A deposed leader that has not noticed yet has a stale state.

@@ -4,7 +4,8 @@
 //! responses. Fleets do both.
 //!
 //! A [`Fleet`] is a kind of [`Account`] and a seed. From these it derives the resource that Tollgate enforces
-//! ([`Fleet::definition`]), the clients ([`Fleet::workers`]), and the vendor with its own limit ([`Fleet::vendor`]).
+//! ([`Fleet::definition`]), the clients ([`Fleet::workers`]), and the vendor with its own limit
+//! ([`Fleet::vendor`]).
 
 use serde::{Deserialize, Serialize};
 use tollgate_limiter::*;
@@ -74,8 +75,8 @@ pub enum Account {
     /// heartbeats, freeze or die.
     #[serde(rename = "mortal_workers")]
     SessionWorkers,
-    /// Like `SessionWorkers`, but the vendor keeps working on the calls of a worker that is gone, and some of those calls are a
-    /// hundred times as long as the others. The workers also shut down.
+    /// Like `SessionWorkers`, but the vendor keeps working on the calls of a worker that is gone, and some of
+    /// those calls are a hundred times as long as the others. The workers also shut down.
     MixedCalls,
 }
 
@@ -118,7 +119,8 @@ pub struct Job {
 
 /// The randomly drawn settings of an account.
 struct AccountSettings {
-    /// The defined limit. For an account with slots, `amount` is their number, and `period` is the duration of a call.
+    /// The defined limit. For an account with slots, `amount` is their number, and `period` is the duration
+    /// of a call.
     window: SlidingWindow,
     /// The dispatch tolerance: how soon after its grant a call must reach the vendor.
     tolerance: Nanos,
@@ -169,7 +171,8 @@ impl Fleet {
         Some(Fleet { account, seed: random.seed(), distance_ms: 0 })
     }
 
-    /// Whether the run has few faults of the cluster, and no upgrade. Otherwise the leader seldom frees a silent worker's slots.
+    /// Whether the run has few faults of the cluster, and no upgrade. Otherwise the leader seldom frees a
+    /// silent worker's slots.
     pub fn needs_calm_run(self) -> bool {
         self.account == Account::MixedCalls && self.seed.is_multiple_of(2)
     }
@@ -242,8 +245,8 @@ impl Fleet {
             self.settings();
         let latency = self.vendor_behaviour().latency;
         let period_ms = window.period.0 / NANOS_PER_MS;
-        // Choose the pause that yields `load_percent` of the limit. The 3/2 is there because actual pauses vary from one to
-        // two times this value.
+        // Choose the pause that yields `load_percent` of the limit. The 3/2 is there because actual pauses
+        // vary from one to two times this value.
         let pause_ms = WORKERS * period_ms * 100 / (load_percent * window.amount * 3 / 2);
         // A worker holds its permit while it waits for the response.
         let hold_ms = response_time_max.0 / NANOS_PER_MS;
@@ -296,8 +299,8 @@ impl Fleet {
         VendorBehaviour::draw(self.seed, window.period, &keys)
     }
 
-    /// Builds the limit that the vendor enforces. If it is meant to match the definition, its period is 1 % shorter, so that
-    /// clock drift alone causes no refusal.
+    /// Builds the limit that the vendor enforces. If it is meant to match the definition, its period is 1 %
+    /// shorter, so that clock drift alone causes no refusal.
     fn vendor_limit(&self) -> Option<VendorLimit> {
         let AccountSettings { window: SlidingWindow { amount, period, .. }, reports_retry_after, .. } =
             self.settings();

@@ -43,8 +43,8 @@ enum Kind {
     Stale(PeerRejections),
     /// Runs as a single-node cluster without resources or configured peers.
     Empty,
-    /// Has run alone and holds resources, but is now configured with the peers of the cluster. Once it has met the cluster,
-    /// it must list it among its `conflicts`, and so stop granting.
+    /// Has run alone and holds resources, but is now configured with the peers of the cluster. Once it has
+    /// met the cluster, it must list it among its `conflicts`, and so stop granting.
     InUse { conflicts: ConflictingClusters, has_met_cluster: bool },
 }
 
@@ -125,7 +125,8 @@ impl Simulation {
         Some(DiscoveryResponse::Cluster { members, are_founders: false, leader, refusal: None, is_empty })
     }
 
-    /// Fails the run if a new node has chosen a foreign node as its leader, although no member of the cluster named that address.
+    /// Fails the run if a new node has chosen a foreign node as its leader, although no member of the cluster
+    /// named that address.
     pub(crate) fn check_chosen_leader(
         &mut self,
         leader: &str,

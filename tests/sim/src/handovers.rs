@@ -17,8 +17,8 @@ use super::{events::SimEvent, random::Random, simulation::Simulation};
 /// The call number of the simulator's own transfer request. Other calls are numbered from 1.
 pub(super) const TRANSFER_CALL: CallNumber = 0;
 
-/// The earliest time of each handover after healing, in milliseconds. Both come after the check that all members
-/// have caught up, and before the clients stop, and they do not overlap.
+/// The earliest time of each handover after healing, in milliseconds. Both come after the check that all
+/// members have caught up, and before the clients stop, and they do not overlap.
 const EARLIEST_AFTER_HEALING_MS: [(Handover, u64); 2] =
     [(Handover::Transfer, 11_000), (Handover::Restart, 14_500)];
 

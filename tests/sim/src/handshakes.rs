@@ -1,7 +1,7 @@
 //! Runs the real transport's handshake before each message between two nodes.
 //!
-//! A rejection is a peer's claim that a node does not belong to the cluster, for example because its disk was wiped.
-//! Rejections can make the node stop itself.
+//! A rejection is a peer's claim that a node does not belong to the cluster, for example because its disk was
+//! wiped. Rejections can make the node stop itself.
 
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ impl HandshakeParty {
         HandshakeParty { identity: Identity { cluster: String::new(), node, incarnation }, members }
     }
 
-    /// Introduces this node to `callee`, which it expects to be the member `expected_id`. Fails if `callee` refuses.
+    /// Introduces this node to `callee`, which it expects to be the member `expected_id`. Fails if `callee`
+    /// refuses.
     pub fn connect(&self, expected_id: NodeId, callee: &HandshakeParty) -> Result<(), Mismatch> {
         let incarnation = self.members.by_id.get(&expected_id).and_then(|member| member.incarnation);
         admit(
@@ -36,8 +37,8 @@ impl HandshakeParty {
         )
     }
 
-    /// Adds or withdraws the callee's rejection, according to the handshake's `result`. Returns the reason if this node
-    /// must now stop.
+    /// Adds or withdraws the callee's rejection, according to the handshake's `result`. Returns the reason if
+    /// this node must now stop.
     pub fn record_result(
         &self,
         rejections: &mut PeerRejections,
@@ -74,7 +75,8 @@ impl HandshakeParty {
 }
 
 impl Simulation {
-    /// Performs the handshake, and returns whether both sides accept each other. A refusal may stop either node.
+    /// Performs the handshake, and returns whether both sides accept each other. A refusal may stop either
+    /// node.
     pub(crate) fn perform_handshake(&mut self, from: NodeId, to: NodeId) -> bool {
         if self.process_id(to).is_none() {
             return false;
@@ -84,7 +86,8 @@ impl Simulation {
 
         let result = caller.connect(to, &callee);
         self.record_handshake_result(&caller, to, &callee, &result);
-        // A callee with an empty disk learns that the caller knew it with another disk. That counts as a rejection too.
+        // A callee with an empty disk learns that the caller knew it with another disk. That counts as a
+        // rejection too.
         if callee.members.by_id.is_empty() && result == Err(Mismatch::WipedData { node: to }) {
             let address = member(from).peer_address;
             let founding = caller.members.founding;
@@ -123,7 +126,8 @@ impl Simulation {
         }
     }
 
-    /// Whether the node must not send Raft messages, because its disk is empty and a peer says that it once had another.
+    /// Whether the node must not send Raft messages, because its disk is empty and a peer says that it once
+    /// had another.
     pub(crate) fn is_silenced(&self, id: NodeId) -> bool {
         let running = self.running(id);
         running.is_some_and(|running| {

@@ -13,9 +13,9 @@ pub(super) const RECOVERED_AFTER: Nanos = Nanos::from_secs(10);
 
 /// The time that followers have to reach the index that `set_catch_up_target` records.
 ///
-/// A lost message costs only a few heartbeats of 100 ms. In the worst case, a rolling restart that began before healing
-/// stops the leader just then, and its transfer of leadership is lost. That costs a second, and up to two election rounds of
-/// a second each.
+/// A lost message costs only a few heartbeats of 100 ms. In the worst case, a rolling restart that began
+/// before healing stops the leader just then, and its transfer of leadership is lost. That costs a second,
+/// and up to two election rounds of a second each.
 const CATCH_UP_TIME: Nanos = Nanos::from_secs(4);
 
 /// The highest index that any member had applied at one moment.

@@ -41,7 +41,8 @@ pub struct History {
     /// Operations by which clients renew or release permits that they were never granted.
     /// Only [`crate::check::isolation`] looks at them.
     pub foreign_permit_ops: BTreeSet<OpId>,
-    /// The resource and kind of account of the fleet, the workers that call a simulated vendor. Simulations only.
+    /// The resource and kind of account of the fleet, the workers that call a simulated vendor. Simulations
+    /// only.
     pub account: Option<(ResourceName, Account)>,
     /// The calls of that fleet, as they reached the vendor.
     pub vendor_calls: Vec<VendorCall>,

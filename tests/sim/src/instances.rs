@@ -1,4 +1,5 @@
-//! Records which instances of templates each node has, because the log does not show when an instance is created or removed.
+//! Records which instances of templates each node has, because the log does not show when an instance is
+//! created or removed.
 
 use std::sync::LazyLock;
 
@@ -18,7 +19,8 @@ impl Simulation {
         }
     }
 
-    /// Counts `event` as covered if the node is in the middle of passing a change of a template on to its instances.
+    /// Counts `event` as covered if the node is in the middle of passing a change of a template on to its
+    /// instances.
     pub(super) fn hit_if_template_is_changing(&mut self, node: NodeId, event: &'static str) {
         let running = self.running(node);
         if running.is_some_and(|running| running.replica.machine().limiter().has_pending_template_changes()) {
@@ -27,7 +29,8 @@ impl Simulation {
     }
 }
 
-/// A request for each instance. A run lists the instances thousands of times, so it builds the requests only once.
+/// A request for each instance. A run lists the instances thousands of times, so it builds the requests only
+/// once.
 static REQUESTS: LazyLock<Vec<Acquire>> = LazyLock::new(|| instance_names().map(Acquire::new).collect());
 
 fn instance_list(at: Nanos, node: NodeId, machine: &Machine) -> InstanceList {

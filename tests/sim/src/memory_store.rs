@@ -73,7 +73,8 @@ impl MemoryStore {
         self.cut_power();
     }
 
-    /// Drops the page cache that a failed sync has left. Unlike [`MemoryStore::crash`], it leaves the queued batches alone.
+    /// Drops the page cache that a failed sync has left. Unlike [`MemoryStore::crash`], it leaves the queued
+    /// batches alone.
     pub fn cut_power(&self) {
         self.disk.lock().cache_after_failed_sync = None;
     }

@@ -1,7 +1,7 @@
 //! Minimises a failing scenario by simple delta debugging (Zeller and Hildebrandt, 2002).
 //!
-//! It shortens the run and removes faults, clients, planned changes of leader and network noise, as long as the same check
-//! still fails.
+//! It shortens the run and removes faults, clients, planned changes of leader and network noise, as long as
+//! the same check still fails.
 
 use super::{run::run, scenario::Scenario};
 
@@ -42,8 +42,8 @@ impl Search<'_> {
         fails
     }
 
-    /// Shortens the run while it still fails. A run whose faults end keeps its length, which the liveness checks
-    /// need.
+    /// Shortens the run while it still fails. A run whose faults end keeps its length, which the liveness
+    /// checks need.
     fn shorten_time(&mut self) {
         if self.best.healed_at_ms.is_some() {
             return;
@@ -81,8 +81,8 @@ impl Search<'_> {
         }
     }
 
-    /// Tries to remove the fleet (workers that all call one account), each kind of network noise, clock drift and lost replies,
-    /// one at a time.
+    /// Tries to remove the fleet (workers that all call one account), each kind of network noise, clock drift
+    /// and lost replies, one at a time.
     fn remove_noise(&mut self) {
         let simplifications: [fn(&mut Scenario); 6] = [
             |scenario| scenario.fleet = None,

@@ -38,8 +38,9 @@ impl Simulation {
         self.event_queue.schedule(self.now + delay, SimEvent::Flush(ProcessId { id, start_count }));
     }
 
-    /// Runs one iteration of a node's event loop: flushes the replica, applies committed entries, and performs the effects.
-    /// After flushing and after applying, `observe` records the node's new entries, membership changes, snapshots and elections.
+    /// Runs one iteration of a node's event loop: flushes the replica, applies committed entries, and
+    /// performs the effects. After flushing and after applying, `observe` records the node's new entries,
+    /// membership changes, snapshots and elections.
     pub(super) fn flush_node(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let now = node.clock.read(self.now);
@@ -88,7 +89,8 @@ fn apply_committed<C>(
     now: ClockReading,
     bytes_per_part: usize,
 ) -> Result<Vec<Effect<C>>, Fatal> {
-    // `apply_part` returns whether it applied any entry. `apply_all` applies the rest, and returns the effects.
+    // `apply_part` returns whether it applied any entry. `apply_all` applies the rest, and returns the
+    // effects.
     while replica.apply_part(now, bytes_per_part)? {}
     replica.apply_all(now)
 }

@@ -1,7 +1,7 @@
 //! Records a node's progress in the history after each step of its event loop.
 //!
-//! It also checks membership changes, and triggers the events that wait for an election. `coverage` counts the rare situations
-//! that a run has reached.
+//! It also checks membership changes, and triggers the events that wait for an election. `coverage` counts
+//! the rare situations that a run has reached.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ impl Simulation {
             self.record_instances(id);
         }
 
-        // Nodes that begin without ids manage the membership themselves, and may replace only nodes that lost their disks.
+        // Nodes that begin without ids manage the membership themselves, and may replace only nodes that lost
+        // their disks.
         if self.scenario.begins_without_ids
             && let Some(members) = &progress.changed_members
         {
@@ -63,11 +64,13 @@ impl Simulation {
         if progress.has_begun_to_serve {
             self.on_leader_serving(id, progress.term);
         }
-        // A node leads as soon as it is elected, but serves only after it has applied the first entry of its term.
+        // A node leads as soon as it is elected, but serves only after it has applied the first entry of its
+        // term.
         if let Some(term) = progress.term_as_leader {
             let is_newly_elected = self.history.record_leader(id, term);
             if is_newly_elected {
-                // If a fault has isolated the former leader to force this election, it now isolates the winner.
+                // If a fault has isolated the former leader to force this election, it now isolates the
+                // winner.
                 self.interrupt_election(id);
             }
         }
@@ -76,14 +79,16 @@ impl Simulation {
     fn record_applied_entry(&mut self, id: NodeId, entry: Arc<Entry>) {
         self.trace.add_to_digest(&[self.now.0, APPLIED_TAG, id, entry.index, entry.digest]);
         self.trace.log(self.now, || format!("node {id} applies {}", describe_entry(&entry)));
-        // `Kept` means that a returned permit was not refunded, because a retry of its request has received it.
+        // `Kept` means that a returned permit was not refunded, because a retry of its request has received
+        // it.
         if entry.answers.iter().any(|answer| matches!(answer, Ok(CommandOutcome::Kept))) {
             self.coverage.hit("grant kept for its retry");
         }
         self.history.apply(self.now, id, entry);
     }
 
-    /// Fails the run if a member without a machine is a voter. Such a member never catches up, so it must remain a learner.
+    /// Fails the run if a member without a machine is a voter. Such a member never catches up, so it must
+    /// remain a learner.
     fn check_voters_have_machines(&mut self, id: NodeId, voters: &[NodeId]) {
         let last_founder_id = self.scenario.voters;
         let phantom =

@@ -154,7 +154,8 @@ impl Operator {
         TaskStatus::Finished
     }
 
-    /// Learns the generation of the resource. The task needs a retry if the operator had assumed a wrong generation.
+    /// Learns the generation of the resource. The task needs a retry if the operator had assumed a wrong
+    /// generation.
     fn handle_define_result(
         &mut self,
         name: ResourceName,

@@ -27,7 +27,8 @@ pub enum PeerMessage {
         log_version: LogVersion,
         /// The reading of its boot clock.
         sent_at: ClockEcho,
-        /// The receiver's last clock reading, echoed back. It proves that this beat was sent after that reading.
+        /// The receiver's last clock reading, echoed back. It proves that this beat was sent after that
+        /// reading.
         echo: Option<ClockEcho>,
     },
 }

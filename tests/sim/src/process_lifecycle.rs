@@ -16,7 +16,8 @@ use super::{
     simulation::Simulation,
 };
 
-/// The maximum bytes of entries in one message. It is a thousandth of the real limit, to match the small simulated load.
+/// The maximum bytes of entries in one message. It is a thousandth of the real limit, to match the small
+/// simulated load.
 pub(super) const MESSAGE_BYTES: u64 = 4 << 10;
 
 impl Simulation {
@@ -28,7 +29,8 @@ impl Simulation {
             clock.set_drift_ppm(self.now, rates[id as usize % rates.len()]);
         }
         let incarnation = self.random.seed();
-        // The first nodes may run an older release until they are upgraded. A node that joins later runs the latest version.
+        // The first nodes may run an older release until they are upgraded. A node that joins later runs the
+        // latest version.
         let log_version = if self.scenario.begins_outdated && self.now == Nanos::ZERO {
             self.scenario.outdated_log_version()
         } else {

@@ -1,11 +1,12 @@
-//! Scenarios that failed once, in `tests/sim/regressions`: one JSON file each, shortened, and named after the check that failed.
+//! Scenarios that failed once, in `tests/sim/regressions`: one JSON file each, shortened, and named after the
+//! check that failed.
 //!
-//! `just simulate` adds a file when a seed fails, `just simulate --scenario FILE` prints one step by step, and `cargo test` runs
-//! them all (`tests/sim/tests/simulation.rs`).
+//! `just simulate` adds a file when a seed fails, `just simulate --scenario FILE` prints one step by step,
+//! and `cargo test` runs them all (`tests/sim/tests/simulation.rs`).
 //!
-//! A scenario is a value, not a seed, so its faults and clients stay the same when the simulator changes. What is drawn during
-//! the run (delays, losses, requests) can still change. A passing scenario therefore proves little, and each bug also has a test
-//! of its own:
+//! A scenario is a value, not a seed, so its faults and clients stay the same when the simulator changes.
+//! What is drawn during the run (delays, losses, requests) can still change. A passing scenario therefore
+//! proves little, and each bug also has a test of its own:
 //!
 //! | scenario | test |
 //! |---|---|

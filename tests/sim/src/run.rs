@@ -31,7 +31,8 @@ impl Outcome {
     }
 }
 
-/// Runs the scenario of a seed. One seed in [`DETERMINISM_CHECK_INTERVAL`] runs twice, and must produce the same trace.
+/// Runs the scenario of a seed. One seed in [`DETERMINISM_CHECK_INTERVAL`] runs twice, and must produce the
+/// same trace.
 pub fn run_seed(seed: u64) -> Outcome {
     let scenario = Scenario::draw(seed);
     let prints_trace = false;

@@ -1,6 +1,7 @@
 //! The complete description of a run. A scenario can be written to a file, minimised and run again.
 //!
-//! In *liveness mode*, all faults end partway through, and the cluster must recover. In *safety mode*, they never end.
+//! In *liveness mode*, all faults end partway through, and the cluster must recover. In *safety mode*, they
+//! never end.
 
 use serde::{Deserialize, Serialize};
 use tollgate_limiter::{LogVersion, Resource};
@@ -27,8 +28,8 @@ const HEALED_AT_MS: u64 = 35_000;
 /// In liveness mode, clients send no new requests during this final part of the run.
 pub const QUIET_MS: u64 = 8_000;
 
-/// From this seed on, the nodes of some runs begin without ids. Lower seeds are exempt, because their runs catch
-/// most of the seeded bugs.
+/// From this seed on, the nodes of some runs begin without ids. Lower seeds are exempt, because their runs
+/// catch most of the seeded bugs.
 pub const FIRST_SEED_WITHOUT_IDS: u64 = 200;
 
 /// The settings, clients and faults of one run.
@@ -64,11 +65,12 @@ pub struct Scenario {
     /// The clients with a token. Each has its own unchanging resource, numbered after `static_resources`.
     #[serde(default)]
     pub tenants: Vec<Tenant>,
-    /// The nodes begin with a [released version](Scenario::outdated_log_version), and are upgraded when they restart.
+    /// The nodes begin with a [released version](Scenario::outdated_log_version), and are upgraded when they
+    /// restart.
     #[serde(default)]
     pub begins_outdated: bool,
-    /// The log version of that release, if it is 0.3.0 or later. Such a release has tokens, and can serve a fleet.
-    /// If this is `None` although `begins_outdated` is set, the seed chooses log version 1 or 2.
+    /// The log version of that release, if it is 0.3.0 or later. Such a release has tokens, and can serve a
+    /// fleet. If this is `None` although `begins_outdated` is set, the seed chooses log version 1 or 2.
     #[serde(default, rename = "begins_with_rules")]
     pub initial_log_version: Option<u32>,
     /// The nodes start with empty disks and a list of peers, and manage the membership without an operator.
@@ -224,8 +226,8 @@ impl Scenario {
     }
 }
 
-/// Draws the initial log version from 3 to 6, or `None` for the latest. Versions 4 to 6 are drawn only with a fleet,
-/// because other clients see little difference from the latest.
+/// Draws the initial log version from 3 to 6, or `None` for the latest. Versions 4 to 6 are drawn only with a
+/// fleet, because other clients see little difference from the latest.
 fn draw_log_version(seed: u64, fleet: Option<Fleet>) -> Option<u32> {
     if fleet.is_some_and(Fleet::needs_calm_run) {
         return None;

@@ -1,8 +1,9 @@
 //! The state of one run, and its main loop. A run uses one thread and a simulated clock. Other modules add
 //! the event handlers to [`Simulation`], and [`crate::events`] dispatches to them.
 //!
-//! A run begins in one of two ways. *With ids*, each node's disk already lists the cluster's members. *Without ids*, the nodes
-//! are *newcomers*: they have empty disks and a list of peers, and found the cluster themselves.
+//! A run begins in one of two ways. *With ids*, each node's disk already lists the cluster's members.
+//! *Without ids*, the nodes are *newcomers*: they have empty disks and a list of peers, and found the cluster
+//! themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -203,8 +204,8 @@ impl Simulation {
         }
     }
 
-    /// Starts the operator and the clients. If the nodes start without ids, this happens when the first leader
-    /// begins to serve.
+    /// Starts the operator and the clients. If the nodes start without ids, this happens when the first
+    /// leader begins to serve.
     pub(super) fn start_workload(&mut self) {
         self.newcomers.is_founded = true;
         self.event_queue.schedule(self.after_ms(100), SimEvent::WakeOperator);

@@ -1,5 +1,6 @@
-//! Runs in which clients also call instances of templates, while the operator changes the templates and their overrides.
-//! An instance is created on demand for a name that a template matches. An override gives such a name its own definition.
+//! Runs in which clients also call instances of templates, while the operator changes the templates and their
+//! overrides. An instance is created on demand for a name that a template matches. An override gives such a
+//! name its own definition.
 //!
 //! `tenant/*` is updated often, and the nested `tenant/eu/*` is repeatedly created and deleted. `steady/*`
 //! never changes, so that its instances can be checked without the log. Clients move on to other instances
@@ -47,7 +48,8 @@ pub struct Templates {
     pub visited_per_entry: Option<usize>,
 }
 
-/// An operator's change to a template or an instance. `name_index` indexes [`TEMPLATES`] followed by [`INSTANCES`].
+/// An operator's change to a template or an instance. `name_index` indexes [`TEMPLATES`] followed by
+/// [`INSTANCES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the variants describe their fields")]
@@ -172,7 +174,8 @@ pub fn draw_changes(seed: u64, end_ms: u64, begins_outdated: bool) -> Vec<Planne
     planned
 }
 
-/// Plans the two rolling restarts that upgrade an outdated cluster, and a template that is defined during the upgrade.
+/// Plans the two rolling restarts that upgrade an outdated cluster, and a template that is defined during the
+/// upgrade.
 fn draw_upgrade(random: &mut Random) -> [PlannedFault; 3] {
     let restart = |at_ms| PlannedFault { at_ms, fault: Fault::RollingRestart { pause_ms: 700 } };
     // The cluster must refuse this template until its last node is upgraded.

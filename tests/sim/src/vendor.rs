@@ -15,8 +15,8 @@ pub struct VendorLimit {
     next_external_at: Nanos,
     reports_remaining: bool,
     reports_retry_after: bool,
-    /// The arrival times of the calls in the window, oldest first. A token bucket does not update them, so a response's
-    /// `remaining` and `retry_after` are meaningful only for a sliding window.
+    /// The arrival times of the calls in the window, oldest first. A token bucket does not update them, so a
+    /// response's `remaining` and `retry_after` are meaningful only for a sliding window.
     served: VecDeque<Nanos>,
     algorithm: Algorithm,
 }
@@ -73,7 +73,8 @@ impl VendorLimit {
         VendorLimit { reports_retry_after: true, ..self }
     }
 
-    /// Adds this many calls by other programs per period: all at once in the first period, and evenly spaced after it.
+    /// Adds this many calls by other programs per period: all at once in the first period, and evenly spaced
+    /// after it.
     pub fn with_external_calls(self, external_calls: u64) -> VendorLimit {
         let served = (0..external_calls).map(|_| Nanos::ZERO).collect();
         VendorLimit { external_calls, served, next_external_at: self.period, ..self }
@@ -105,7 +106,8 @@ impl VendorLimit {
     }
 
     fn try_take_token(&mut self, full_at: Nanos, now: Nanos) -> bool {
-        // Each call postpones the full bucket by the refill time of one token. An empty bucket needs one period.
+        // Each call postpones the full bucket by the refill time of one token. An empty bucket needs one
+        // period.
         let full_after_this_call = full_at.max(now) + Nanos(self.period.0 / self.amount);
         let has_room = full_after_this_call <= now + self.period;
         if has_room {

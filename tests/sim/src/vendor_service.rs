@@ -20,7 +20,8 @@ use super::{
     workload::resource_name,
 };
 
-/// How long callers of [`REFUSED_ACTION`] are asked to wait. The vendor always refuses that operation or endpoint.
+/// How long callers of [`REFUSED_ACTION`] are asked to wait. The vendor always refuses that operation or
+/// endpoint.
 const ACTION_WAIT: Nanos = Nanos::from_secs(3);
 
 /// The probability that a call to a vendor with a concurrency limit loses its connection, in thousandths.
@@ -83,7 +84,8 @@ pub struct VendorRequest {
 #[derive(Debug)]
 pub struct VendorService {
     limit: VendorLimit,
-    /// A copy of the limit that counts only the calls without a spike. Tollgate's guarantee covers those calls.
+    /// A copy of the limit that counts only the calls without a spike. Tollgate's guarantee covers those
+    /// calls.
     on_time_limit: VendorLimit,
     behaviour: VendorBehaviour,
     /// The calls whose retries the vendor refuses.
@@ -144,7 +146,8 @@ impl VendorService {
         self.call_duration.is_some()
     }
 
-    /// Draws whether the connection of a served call breaks, and returns how soon. May also make the call's retries break.
+    /// Draws whether the connection of a served call breaks, and returns how soon. May also make the call's
+    /// retries break.
     fn draw_connection_loss(&mut self, call: CallId) -> Option<Nanos> {
         let duration = self.call_duration?;
         let breaks =

@@ -88,8 +88,8 @@ pub(super) fn resource_with_limits(number: usize, limits: Vec<Limit>) -> Resourc
     }
 }
 
-/// Draws slots that count from the grant. Most permits are released before their lease ends, so that it is the release
-/// that must wake a waiting request.
+/// Draws slots that count from the grant. Most permits are released before their lease ends, so that it is
+/// the release that must wake a waiting request.
 fn draw_static_slots(random: &mut Random, slots_min: u64) -> LimitKind {
     LimitKind::Concurrency(Concurrency {
         slots: random.between(slots_min, slots_min + 3) as u32,

@@ -1,4 +1,5 @@
-//! Measures the cost of acquiring and releasing a permit, compared with a plain GET by reqwest. The argument is the URL to GET.
+//! Measures the cost of acquiring and releasing a permit, compared with a plain GET by reqwest. The argument
+//! is the URL to GET.
 
 use std::{env, error::Error, process, time::Duration};
 

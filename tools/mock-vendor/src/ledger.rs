@@ -70,8 +70,8 @@ impl Ledger {
 
     /// The refused calls that late arrivals do not explain.
     ///
-    /// A refusal is explained if, during the `lookback` before it, the refused cost is at most `factor` times the cost of
-    /// the late calls. With a factor of 2, one late call excuses two refusals of the same cost.
+    /// A refusal is explained if, during the `lookback` before it, the refused cost is at most `factor` times
+    /// the cost of the late calls. With a factor of 2, one late call excuses two refusals of the same cost.
     pub fn unexplained_refusals(&self, lookback: Duration, factor: u64) -> impl Iterator<Item = &Call> {
         self.refused().filter(move |call| !self.is_explained_by_late_calls(call, lookback, factor))
     }
@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn the_refusal_count_excludes_refusals_caused_by_calls_that_arrived_late() {
-        // The only refused call has index 2, arrives at 2 s and costs 3. Call 0 arrives at 0 s, and call 3 at 5 s.
+        // The only refused call has index 2, arrives at 2 s and costs 3. Call 0 arrives at 0 s, and call 3 at
+        // 5 s.
         assert_eq!(ledger().unexplained_refusals(Duration::from_secs(9), 1).count(), 1, "no call is late");
         for (case, late_index, late_cost, lookback_s, factor, unexplained) in [
             ("the late call is too long ago", 0_usize, 3, 1, 1, 1),

@@ -1,8 +1,8 @@
-//! A mock HTTP server that enforces the rate limits of HubSpot, Salesforce, Salesloft, Apollo or Shopify. It records
-//! every call, so that a test can check a fleet's behaviour from the vendor's side.
+//! A mock HTTP server that enforces the rate limits of HubSpot, Salesforce, Salesloft, Apollo or Shopify. It
+//! records every call, so that a test can check a fleet's behaviour from the vendor's side.
 //!
-//! It follows the vendors' documentation, and shares no code with the limiter. Where the documentation is ambiguous,
-//! it takes the strictest reading:
+//! It follows the vendors' documentation, and shares no code with the limiter. Where the documentation is
+//! ambiguous, it takes the strictest reading:
 //!
 //! * A rolling window is exact, and includes both of its ends.
 //! * Salesloft's minute is a rolling window.
@@ -10,8 +10,8 @@
 //!
 //! It is lenient in two undocumented cases: a refused call costs nothing, and gets its response at once.
 //!
-//! Real limits take minutes and days to show. [`Profile::faster`] lets the vendor's clock run faster: all its windows, and the
-//! time that calls take, become shorter by the same factor, and all amounts stay.
+//! Real limits take minutes and days to show. [`Profile::faster`] lets the vendor's clock run faster: all its
+//! windows, and the time that calls take, become shorter by the same factor, and all amounts stay.
 //!
 //! ```no_run
 //! # async fn example() -> std::io::Result<()> {

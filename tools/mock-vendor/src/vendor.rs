@@ -118,7 +118,8 @@ impl Vendor {
         self.state.lock().ledger.clone()
     }
 
-    /// The fraction of the account's capacity that calls used in `span`. `None` if no whole window of a rate limit fits.
+    /// The fraction of the account's capacity that calls used in `span`. `None` if no whole window of a rate
+    /// limit fits.
     pub fn share_used(&self, span: &Range<Duration>) -> Option<f64> {
         let state = self.state.lock();
         match state.account.capacity() {
@@ -189,7 +190,8 @@ impl State {
         self.ledger.calls.len() - 1
     }
 
-    /// How long the call runs: the time that the request asks for, or else a random time within the vendor's latency.
+    /// How long the call runs: the time that the request asks for, or else a random time within the vendor's
+    /// latency.
     fn sample_latency(&mut self, request: &CallRequest) -> Duration {
         request.takes.unwrap_or_else(|| {
             let spread = *self.latency.end() - *self.latency.start();

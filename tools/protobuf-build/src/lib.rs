@@ -8,8 +8,8 @@ use std::{env, fs, io, path::PathBuf};
 
 use protobuf_codegen_pure::Codegen;
 
-/// The generated code reads enum fields with this function, which leaves the field at its default if the value
-/// is unknown. An unknown type of Raft message would then be `MsgHup`, which starts an election.
+/// The generated code reads enum fields with this function, which leaves the field at its default if the
+/// value is unknown. An unknown type of Raft message would then be `MsgHup`, which starts an election.
 const LENIENT_ENUM_READER: &str = "::protobuf::rt::read_proto3_enum_with_unknown_fields_into";
 
 /// A replacement with the same parameters, for which an unknown value is a decoding error.

@@ -1,5 +1,5 @@
-//! Controls an adapter: a child process that wraps the client under test. The test writes commands to its standard input as lines of
-//! JSON, and reads a report on each finished command from its standard output.
+//! Controls an adapter: a child process that wraps the client under test. The test writes commands to its
+//! standard input as lines of JSON, and reads a report on each finished command from its standard output.
 
 use std::{collections::BTreeMap, fs, process::Stdio, time::Duration};
 
@@ -76,7 +76,8 @@ impl Adapter {
         self.unfinished_commands += 1;
     }
 
-    /// Collects reports until at most `unfinished_max` commands are unfinished. Returns at once if the process is suspended.
+    /// Collects reports until at most `unfinished_max` commands are unfinished. Returns at once if the
+    /// process is suspended.
     pub async fn collect_reports(&mut self, unfinished_max: usize, reports: &mut Vec<Report>) {
         while self.unfinished_commands > unfinished_max && !self.is_suspended {
             if self.unfinished_commands.is_multiple_of(COUNT_SOCKETS_EVERY) {

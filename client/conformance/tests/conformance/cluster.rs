@@ -56,8 +56,9 @@ impl Cluster {
         }
     }
 
-    /// Replaces placeholders such as `{vendor}` in the values of environment variables. If there are any variables, this also
-    /// starts the TLS node and defines `resource` on it, because they may point the client at that node.
+    /// Replaces placeholders such as `{vendor}` in the values of environment variables. If there are any
+    /// variables, this also starts the TLS node and defines `resource` on it, because they may point the
+    /// client at that node.
     pub async fn expand_placeholders(
         &self,
         environment: &BTreeMap<String, String>,

@@ -1,5 +1,5 @@
-//! An HTTP server with three faulty pages: the first always responds with 504, the second closes the connection without a response,
-//! and the third has a body that never ends.
+//! An HTTP server with three faulty pages: the first always responds with 504, the second closes the
+//! connection without a response, and the third has a body that never ends.
 
 use std::sync::{
     Arc,
@@ -76,7 +76,8 @@ async fn respond(mut connection: TcpStream, calls: Arc<AtomicUsize>) {
     }
 }
 
-/// Reads up to the end of the headers, and returns the requested page. Returns `None` if the client hangs up first.
+/// Reads up to the end of the headers, and returns the requested page. Returns `None` if the client hangs up
+/// first.
 async fn read_request(connection: &mut TcpStream) -> Option<Page> {
     let mut lines = BufReader::new(connection).lines();
     let mut page = Page::GatewayTimeout;

@@ -1,4 +1,5 @@
-//! Runs each scenario with the adapter of each client. `src/lib.rs` says how to choose the clients and the scenarios.
+//! Runs each scenario with the adapter of each client. `src/lib.rs` says how to choose the clients and the
+//! scenarios.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -109,7 +109,8 @@ impl Observations {
         failures
     }
 
-    /// Checks a step's `error_contains` and `max_reordering`. Returns the first violation, or `None` if the step has passed.
+    /// Checks a step's `error_contains` and `max_reordering`. Returns the first violation, or `None` if the
+    /// step has passed.
     fn check_step(&self, step: &StepCommands) -> Option<String> {
         let reports: Vec<_> = self.reports.iter().filter(|report| step.ids.contains(&report.id)).collect();
         if let Some(expected) = &step.error_contains {
@@ -120,7 +121,8 @@ impl Observations {
             }
         }
 
-        // A command that was sent fifth and ended third has a lead of 2. A step without `max_reordering` allows any lead.
+        // A command that was sent fifth and ended third has a lead of 2. A step without `max_reordering`
+        // allows any lead.
         let allowed_lead = step.max_reordering?;
         let mut largest_lead = 0;
         for (end_position, report) in reports.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Runs the steps of one conformance scenario against a cluster, a mock vendor, and adapter processes that wrap the client
-//! under test.
+//! Runs the steps of one conformance scenario against a cluster, a mock vendor, and adapter processes that
+//! wrap the client under test.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -157,8 +157,8 @@ impl<'a> ScenarioRunner<'a> {
         }
     }
 
-    /// Fills in the command's id, resource and URL, and sends it once the process has fewer than `max_in_flight` unfinished commands.
-    /// `number` is the command's position in its step, starting at 1.
+    /// Fills in the command's id, resource and URL, and sends it once the process has fewer than
+    /// `max_in_flight` unfinished commands. `number` is the command's position in its step, starting at 1.
     async fn send_command(
         &mut self,
         process: u64,

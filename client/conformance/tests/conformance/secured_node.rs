@@ -1,4 +1,5 @@
-//! A node that requires TLS and tokens, for scenarios about a client's security settings, such as a wrong token.
+//! A node that requires TLS and tokens, for scenarios about a client's security settings, such as a wrong
+//! token.
 
 use std::{fs, path::Path, time::Duration};
 

@@ -85,8 +85,8 @@ pub fn adapters() -> Vec<String> {
     vec![env!("CARGO_BIN_EXE_rust-adapter").to_owned()]
 }
 
-/// Whether the name of a file in the adapter's command begins with the client's name, as `node adapters/typescript.mjs` does for
-/// `typescript`.
+/// Whether the name of a file in the adapter's command begins with the client's name, as
+/// `node adapters/typescript.mjs` does for `typescript`.
 fn belongs_to(adapter: &str, client: &str) -> bool {
     adapter.split_whitespace().any(|word| {
         Path::new(word).file_name().is_some_and(|file| file.to_string_lossy().starts_with(client))

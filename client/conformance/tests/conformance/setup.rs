@@ -1,4 +1,5 @@
-//! Turns a scenario's limits into a resource for the cluster, and into the profile of a mock vendor that checks them.
+//! Turns a scenario's limits into a resource for the cluster, and into the profile of a mock vendor that
+//! checks them.
 
 use std::time::Duration;
 
@@ -78,8 +79,9 @@ fn sliding_window(name: &str, amount: u64, period: Duration) -> Limit {
     Limit { name: name.to_owned(), kind: Some(kind), ..Default::default() }
 }
 
-/// Configures the mock vendor. The Salesforce mock enforces the resource's limits: `long_calls` is its concurrency limit, and its
-/// "day" is shortened to `WINDOW`. The HubSpot mock enforces a limit per second that the cluster does not know.
+/// Configures the mock vendor. The Salesforce mock enforces the resource's limits: `long_calls` is its
+/// concurrency limit, and its "day" is shortened to `WINDOW`. The HubSpot mock enforces a limit per second
+/// that the cluster does not know.
 pub fn vendor_profile(scenario: &Scenario) -> Profile {
     let rules = match scenario.vendor_per_second {
         None => {

@@ -1,6 +1,7 @@
-//! Checks which vendor responses a client retries, using the cases in `tests/verdicts.toml`, which also test the proxy. A verdict
-//! is the cluster's interpretation of a response. Each case runs twice. With a verdict, the client must retry exactly as the
-//! table says. Without a verdict, the client must decide by the HTTP status, and so retries only some of those cases.
+//! Checks which vendor responses a client retries, using the cases in `tests/verdicts.toml`, which also test
+//! the proxy. A verdict is the cluster's interpretation of a response. Each case runs twice. With a verdict,
+//! the client must retry exactly as the table says. Without a verdict, the client must decide by the HTTP
+//! status, and so retries only some of those cases.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +27,8 @@ use crate::{adapter::Adapter, cluster::Cluster, setup::create_resource};
 /// The `status` of a case in which the vendor closes the connection without a response.
 const NO_RESPONSE: u16 = 0;
 
-/// How long a vendor refuses connections. A client makes its first try much sooner, and its last try much later.
+/// How long a vendor refuses connections. A client makes its first try much sooner, and its last try much
+/// later.
 const DOWNTIME: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
@@ -72,7 +74,8 @@ impl Case {
         self.connection == Some(ConnectionFailure::Refused)
     }
 
-    /// Adapts this case to a client that gets no verdict, because the node rejects the name of the preset in its feedback.
+    /// Adapts this case to a client that gets no verdict, because the node rejects the name of the preset in
+    /// its feedback.
     fn without_verdict(&self) -> Case {
         let is_idempotent = !self.request.starts_with("POST ");
         let is_transient_failure = matches!(self.status, NO_RESPONSE | 500 | 502..=504);
@@ -117,7 +120,8 @@ pub async fn run_retry_tests(cluster: &Cluster, command_line: &str, adapter_inde
         });
         adapter.send_command(&command).await;
 
-        // Wait until at most 3 calls are unfinished, so that the node's verdicts arrive in time even on a busy machine.
+        // Wait until at most 3 calls are unfinished, so that the node's verdicts arrive in time even on a
+        // busy machine.
         adapter.collect_reports(3, &mut Vec::new()).await;
     }
     adapter.collect_reports(0, &mut Vec::new()).await;
@@ -162,8 +166,8 @@ fn start_vendor(vendors: &mut JoinSet<()>, socket: TcpSocket, case: Case, count:
     }
 }
 
-/// Plays the vendor: sends the case's response to the first try, and 200 to all other requests. `count` counts the tries, but not
-/// the requests that follow a redirect.
+/// Plays the vendor: sends the case's response to the first try, and 200 to all other requests. `count`
+/// counts the tries, but not the requests that follow a redirect.
 async fn serve_as_vendor(listener: TcpListener, case: Case, count: Arc<AtomicUsize>) {
     while let Ok((mut connection, _)) = listener.accept().await {
         let mut lines = BufReader::new(&mut connection).lines();

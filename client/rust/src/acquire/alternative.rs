@@ -2,8 +2,8 @@
 
 use tollgate_proto::v1;
 
-/// A fallback for the requested resource, for use with [`Acquire::or`](crate::Acquire::or). It inherits the request's consumer,
-/// subject, priority, lease and all other settings that it has no method for.
+/// A fallback for the requested resource, for use with [`Acquire::or`](crate::Acquire::or). It inherits the
+/// request's consumer, subject, priority, lease and all other settings that it has no method for.
 ///
 /// ```
 /// use tollgate_client::Alternative;
@@ -27,16 +27,16 @@ impl Alternative {
         self
     }
 
-    /// Sets the call's cost, 1 or more, which is debited from those limits of this resource that have no dimension. Default: the
-    /// operation's cost in the resource's definition, or else 1.
+    /// Sets the call's cost, 1 or more, which is debited from those limits of this resource that have no
+    /// dimension. Default: the operation's cost in the resource's definition, or else 1.
     #[must_use]
     pub fn cost(mut self, cost: u64) -> Alternative {
         self.0.cost = Some(cost);
         self
     }
 
-    /// Sets how much of a dimension, such as `input_tokens`, the call uses on this resource. The limits that count the dimension
-    /// are debited by this amount.
+    /// Sets how much of a dimension, such as `input_tokens`, the call uses on this resource. The limits that
+    /// count the dimension are debited by this amount.
     #[must_use]
     pub fn amount(mut self, dimension: impl Into<String>, amount: u64) -> Alternative {
         self.0.amounts.insert(dimension.into(), amount);

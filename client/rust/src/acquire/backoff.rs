@@ -8,19 +8,19 @@ use crate::{duration::jitter, error::Error};
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// How many times the backoff doubles if the server gives no retry time. With longer backoffs, clients would be slow to notice
-/// the end of an outage.
+/// How many times the backoff doubles if the server gives no retry time. With longer backoffs, clients would
+/// be slow to notice the end of an outage.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// Whether a later retry of the permit request may succeed. That includes a permit that expired before it could be used, which
-/// happens while the cluster or this machine is slow.
+/// Whether a later retry of the permit request may succeed. That includes a permit that expired before it
+/// could be used, which happens while the cluster or this machine is slow.
 pub(crate) fn is_retryable(error: &Error) -> bool {
     (error.is_temporary() && !error.is_closed()) || matches!(error, Error::Unusable(_))
 }
 
-/// How long to sleep before resending a permit request that failed with `error`. The delay is the server's `retry_after`. If
-/// there is none, the delay doubles with each earlier failure. It is clamped to between 1 s and 60 s, and
-/// up to 50% of jitter is added.
+/// How long to sleep before resending a permit request that failed with `error`. The delay is the server's
+/// `retry_after`. If there is none, the delay doubles with each earlier failure. It is clamped to between 1 s
+/// and 60 s, and up to 50% of jitter is added.
 pub(crate) fn retry_delay(error: &Error, earlier_failures: u32) -> Duration {
     let retry_after = match error {
         Error::Denied(denial) => denial.retry_after,

@@ -1,4 +1,5 @@
-//! Request coalescing: one caller makes a vendor call, and other callers with the same coalesce key share its result.
+//! Request coalescing: one caller makes a vendor call, and other callers with the same coalesce key share its
+//! result.
 
 use tollgate_proto::v1::{
     self, invalidate_results_request::Keys, permit_service_client::PermitServiceClient,
@@ -11,17 +12,18 @@ use crate::{
     transport::retry_budget::{Repeat, RetryBudget},
 };
 
-/// A permit request with a coalesce key. Await it, or pass it to [`Limiter::share`](crate::Limiter::share), which also makes the
-/// call and publishes its result. See [`Acquire::coalesce`].
+/// A permit request with a coalesce key. Await it, or pass it to [`Limiter::share`](crate::Limiter::share),
+/// which also makes the call and publishes its result. See [`Acquire::coalesce`].
 #[derive(Clone, Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct Coalesce(pub(crate) Acquire);
 
 impl Acquire {
-    /// Sets a coalesce key. Among requests with the same key, one makes the call and the others receive its result. Examples are
-    /// `contact/42`, or the id of a webhook event that may be delivered twice. The key is scoped to the resource, has 1 to 256
-    /// bytes, and must include everything that affects the result. Also set [a time to wait](Acquire::wait_up_to), or the request
-    /// is denied while another caller makes the call.
+    /// Sets a coalesce key. Among requests with the same key, one makes the call and the others receive its
+    /// result. Examples are `contact/42`, or the id of a webhook event that may be delivered twice. The key
+    /// is scoped to the resource, has 1 to 256 bytes, and must include everything that affects the result.
+    /// Also set [a time to wait](Acquire::wait_up_to), or the request is denied while another caller makes
+    /// the call.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -55,8 +57,9 @@ impl IntoFuture for Coalesce {
 }
 
 impl Client {
-    /// Invalidates the result that is cached under this coalesce key, such as when a webhook reports a change. The result of a
-    /// call that is in flight is not cached either. Returns whether a result was cached.
+    /// Invalidates the result that is cached under this coalesce key, such as when a webhook reports a
+    /// change. The result of a call that is in flight is not cached either. Returns whether a result was
+    /// cached.
     ///
     /// # Errors
     /// [`Error::NotFound`] when there is no such resource.
@@ -64,7 +67,8 @@ impl Client {
         Ok(self.invalidate(resource, Keys::Key(key.to_owned())).await? > 0)
     }
 
-    /// Invalidates the cached results of all coalesce keys that begin with `prefix`. Returns how many results were cached.
+    /// Invalidates the cached results of all coalesce keys that begin with `prefix`. Returns how many results
+    /// were cached.
     ///
     /// # Errors
     /// The same errors as [`invalidate_result`](Client::invalidate_result).

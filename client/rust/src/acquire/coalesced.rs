@@ -15,7 +15,8 @@ use crate::{
 #[expect(clippy::large_enum_variant, reason = "programs take the permit out as it is")]
 #[must_use = "dropping a permit lets the next caller make the call"]
 pub enum Coalesced {
-    /// You make the call. Release the permit with a [result](crate::Release::result), because other callers wait for it.
+    /// You make the call. Release the permit with a [result](crate::Release::result), because other callers
+    /// wait for it.
     Permit(Permit),
     /// Another caller has made the call, and this is its result.
     Result(SharedResult),
@@ -34,15 +35,17 @@ pub struct SharedResult {
 }
 
 impl SharedResult {
-    /// Whether this is a marker instead of a result: the call is not idempotent and may have been executed, so you must not
-    /// repeat it. [`Limiter::share`](crate::Limiter::share) publishes this marker when such a call is interrupted.
+    /// Whether this is a marker instead of a result: the call is not idempotent and may have been executed,
+    /// so you must not repeat it. [`Limiter::share`](crate::Limiter::share) publishes this marker when such a
+    /// call is interrupted.
     pub fn is_outcome_unknown(&self) -> bool {
         self.bytes == OUTCOME_UNKNOWN
     }
 }
 
 impl Coalesced {
-    /// Extracts the permit. A request without a coalesce key never gets another caller's result, so that case is an error.
+    /// Extracts the permit. A request without a coalesce key never gets another caller's result, so that case
+    /// is an error.
     pub(crate) fn into_permit(self) -> Result<Permit, Error> {
         match self {
             Coalesced::Permit(permit) => Ok(permit),

@@ -1,4 +1,5 @@
-//! Sends a permit request to the cluster, and converts the cluster's decision to a permit, a shared result or an error.
+//! Sends a permit request to the cluster, and converts the cluster's decision to a permit, a shared result or
+//! an error.
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ pub(crate) trait PermitTransport: Send + 'static {
     fn decide(&self, acquire: &Acquire) -> impl Future<Output = Result<Coalesced, Error>> + Send;
 }
 
-/// The default way to send a permit request, used when the caller has no `PermitStream`. Each try is a unary gRPC call, unless
-/// the transport multiplexes it with concurrent tries.
+/// The default way to send a permit request, used when the caller has no `PermitStream`. Each try is a unary
+/// gRPC call, unless the transport multiplexes it with concurrent tries.
 pub(crate) struct UnaryCall;
 
 impl PermitTransport for UnaryCall {
@@ -38,7 +39,8 @@ impl PermitTransport for UnaryCall {
             attempt::call_with_long_poll(Some(&mut long_poll), client.nodes(), budget, |attempt| {
                 tries = tries.saturating_add(1);
                 in_flight.record_try(tries);
-                // Tell the cluster how long the request has waited so far, so that it keeps its position in the queue.
+                // Tell the cluster how long the request has waited so far, so that it keeps its position in
+                // the queue.
                 waited_for = match waits_since {
                     Some(since) => since.elapsed(),
                     None if attempt.is_delayed => attempt.requested_at.elapsed(),
@@ -48,15 +50,16 @@ impl PermitTransport for UnaryCall {
             });
         let response = response.await.map_err(|failed| failed.error.with_request_id(&request.request_id));
 
-        // Disarm the guard that would release a granted permit. Even if the cluster's response was lost, the caller can
-        // recover the permit, because the `OutcomeUnknown` error contains the request id.
+        // Disarm the guard that would release a granted permit. Even if the cluster's response was lost, the
+        // caller can recover the permit, because the `OutcomeUnknown` error contains the request id.
         in_flight.disarm();
         let RpcResponse { message, requested_at, .. } = response?;
         parse_decision(acquire, message, waits_since.unwrap_or(requested_at), waited_for)
     }
 }
 
-/// Prepares the request for try `number`. A request that has already waited reports that time, to keep its position in the queue.
+/// Prepares the request for try `number`. A request that has already waited reports that time, to keep its
+/// position in the queue.
 pub(crate) fn prepare_try(
     mut request: v1::AcquirePermitRequest,
     number: u32,
@@ -68,8 +71,8 @@ pub(crate) fn prepare_try(
     request
 }
 
-/// Converts the cluster's response to a permit, a shared result or a denial. `requested_at` is when the first try was sent, and
-/// `waited_for` is the time from then until the try that got this response.
+/// Converts the cluster's response to a permit, a shared result or a denial. `requested_at` is when the first
+/// try was sent, and `waited_for` is the time from then until the try that got this response.
 pub(crate) fn parse_decision(
     acquire: &Acquire,
     message: v1::AcquirePermitResponse,
@@ -80,7 +83,8 @@ pub(crate) fn parse_decision(
         Some(Decision::Granted(granted)) => {
             // Remember which of the vendor's response headers the cluster wants to have reported.
             crate::answer::remember_requested_headers(&granted.feedback_headers);
-            // A request that cannot queue has not sent its `waited_for`, so the wait that the server reports excludes it.
+            // A request that cannot queue has not sent its `waited_for`, so the wait that the server reports
+            // excludes it.
             let waited_for = if acquire.request.max_wait.is_some() { waited_for } else { Duration::ZERO };
             let earliest_grant = requested_at.later(min_time_until_grant(&granted, waited_for));
             Ok(Coalesced::Permit(Permit::new(
@@ -96,10 +100,10 @@ pub(crate) fn parse_decision(
     }
 }
 
-/// A lower bound on the time from the request's first try to the grant. It has two parts: the time before the last try
-/// (`before_last_try`), which the client measured, and the time in the queue, which the server measured. Only the server's part
-/// is shortened to allow for clock drift. Shortening the client's part too would make every permit seem expired on arrival after
-/// a wait of minutes.
+/// A lower bound on the time from the request's first try to the grant. It has two parts: the time before the
+/// last try (`before_last_try`), which the client measured, and the time in the queue, which the server
+/// measured. Only the server's part is shortened to allow for clock drift. Shortening the client's part too
+/// would make every permit seem expired on arrival after a wait of minutes.
 fn min_time_until_grant(granted: &v1::GrantedPermit, before_last_try: Duration) -> Duration {
     // The server reports the sum of both parts.
     let reported_wait = granted.waited.map(from_wire).unwrap_or_default();
@@ -107,8 +111,8 @@ fn min_time_until_grant(granted: &v1::GrantedPermit, before_last_try: Duration) 
         Some(at_server) => before_last_try + lease::minus_drift(at_server),
         // The permit was granted to an earlier try, so the time until the last try is no lower bound.
         None if granted.replayed => lease::minus_drift(reported_wait),
-        // The server reported a shorter wait than the client measured, which happens because it caps the wait at `max_wait`. Use
-        // the client's measurement.
+        // The server reported a shorter wait than the client measured, which happens because it caps the wait
+        // at `max_wait`. Use the client's measurement.
         None => before_last_try,
     }
 }

@@ -26,9 +26,10 @@ use crate::{
 };
 
 impl Client {
-    /// Requests up to [`BATCH_MAX`] permits in one call. Each request is decided independently. The results are returned
-    /// together, in the order of the requests, so a request that [waits](Acquire::wait_up_to) delays all results. The call's
-    /// deadline is this client's deadline plus the longest wait. The deadlines of the individual requests are ignored.
+    /// Requests up to [`BATCH_MAX`] permits in one call. Each request is decided independently. The results
+    /// are returned together, in the order of the requests, so a request that [waits](Acquire::wait_up_to)
+    /// delays all results. The call's deadline is this client's deadline plus the longest wait. The deadlines
+    /// of the individual requests are ignored.
     ///
     /// # Errors
     /// The whole call fails only if it has no requests or too many, or if the cluster could not decide it.
@@ -50,7 +51,8 @@ impl Client {
 
         let results = AbortOnDropHandle::new(acquiring).await;
         let permits = results.unwrap_or_else(|_| Err(RpcFailure::runtime_ended().error))?;
-        // Mark the granted permits as received, so that dropping them no longer refunds them. `flatten` skips the errors.
+        // Mark the granted permits as received, so that dropping them no longer refunds them. `flatten` skips
+        // the errors.
         for permit in permits.iter().flatten() {
             permit.mark_received();
         }
@@ -83,8 +85,8 @@ async fn send_batch(client: Client, acquires: Vec<Acquire>) -> Result<Vec<Result
         });
     let response = response.await.map_err(Error::from);
 
-    // Disarm the `in_flight` guard, unless the cluster's response was lost. In that case, the guard must release any granted
-    // permits, because the caller gets no request ids with which to recover them.
+    // Disarm the `in_flight` guard, unless the cluster's response was lost. In that case, the guard must
+    // release any granted permits, because the caller gets no request ids with which to recover them.
     if !matches!(response, Err(Error::OutcomeUnknown { .. })) {
         in_flight.disarm();
     }
@@ -92,8 +94,8 @@ async fn send_batch(client: Client, acquires: Vec<Acquire>) -> Result<Vec<Result
     parse_results(&acquires, response?, waited_for)
 }
 
-/// Converts the result for each request in `acquires` to a permit or an error. `waited_for` is the time from the start of the call
-/// until the try that got this response.
+/// Converts the result for each request in `acquires` to a permit or an error. `waited_for` is the time from
+/// the start of the call until the try that got this response.
 fn parse_results(
     acquires: &[Acquire],
     response: RpcResponse<v1::AcquirePermitsResponse>,

@@ -1,7 +1,8 @@
-//! Finds and releases permits that were granted to abandoned requests, whose callers stopped waiting for the response.
+//! Finds and releases permits that were granted to abandoned requests, whose callers stopped waiting for the
+//! response.
 //!
-//! `refund_if_granted` queues such a request. One background task resends the queued requests with their original ids, so that the
-//! cluster repeats any grant. The task then releases those permits as not sent.
+//! `refund_if_granted` queues such a request. One background task resends the queued requests with their
+//! original ids, so that the cluster repeats any grant. The task then releases those permits as not sent.
 
 use std::time::Duration;
 
@@ -23,13 +24,15 @@ use crate::{
 /// The pause before resending requests that the cluster could not decide.
 const RESEND_DELAY: Duration = Duration::from_millis(500);
 
-/// Releases the permit, if any, that the cluster granted to a request whose caller stopped waiting. `tries` is how often the
-/// request was sent.
+/// Releases the permit, if any, that the cluster granted to a request whose caller stopped waiting. `tries`
+/// is how often the request was sent.
 ///
-/// To find the permit, the client resends the request with the same id. This misses no grant: the server decides a retry only
-/// after all earlier tries, and the server itself releases a permit that it grants to a cancelled gRPC call.
+/// To find the permit, the client resends the request with the same id. This misses no grant: the server
+/// decides a retry only after all earlier tries, and the server itself releases a permit that it grants to a
+/// cancelled gRPC call.
 pub(crate) fn refund_if_granted(client: &Client, request: &v1::AcquirePermitRequest, tries: u32) {
-    // Mark the request as a retry (try number 2 or higher), and remove `max_wait`, so that it does not join the queue.
+    // Mark the request as a retry (try number 2 or higher), and remove `max_wait`, so that it does not join
+    // the queue.
     let attempt = tries.saturating_add(1).max(2);
     let request = v1::AcquirePermitRequest { max_wait: None, waited_for: None, attempt, ..request.clone() };
     // After this time a granted permit has expired by itself, so there is no point in looking for it.
@@ -57,7 +60,8 @@ async fn refund_all_abandoned(client: Client) {
     }
 }
 
-/// Releases the permits that were granted to `batch`. Returns the undecided requests that are still worth resending.
+/// Releases the permits that were granted to `batch`. Returns the undecided requests that are still worth
+/// resending.
 fn refund_grants(
     client: &Client,
     batch: &[AbandonedRequest],
@@ -83,7 +87,8 @@ enum RecoveredGrant {
     /// The request was granted the permit with this id.
     Granted(String),
     NotGranted,
-    /// The cluster could not say whether the request was granted, because its leader changed or is overloaded.
+    /// The cluster could not say whether the request was granted, because its leader changed or is
+    /// overloaded.
     Undecided,
 }
 
@@ -109,8 +114,9 @@ impl From<v1::AcquirePermitResult> for RecoveredGrant {
     }
 }
 
-/// Resends a batch of abandoned requests, to learn which of them were granted. It retries until the leases of any such permits
-/// would have ended anyway. Returns one entry for each request, or an empty list if it gives up.
+/// Resends a batch of abandoned requests, to learn which of them were granted. It retries until the leases of
+/// any such permits would have ended anyway. Returns one entry for each request, or an empty list if it gives
+/// up.
 async fn recover_grants(client: &Client, batch: &[AbandonedRequest]) -> Vec<RecoveredGrant> {
     let Some(held_until) = batch.iter().map(|abandoned| abandoned.held_until).max_by_key(|end| end.left())
     else {

@@ -2,12 +2,13 @@
 
 use crate::acquire::{give_back::refund_if_granted, request::Acquire};
 
-/// A guard for permit requests in flight. If the caller drops it before it is [disarmed](InFlightGuard::disarm), any permits that
-/// the cluster granted are released unused. The cluster's response may be on its way, or lost with a connection.
+/// A guard for permit requests in flight. If the caller drops it before it is
+/// [disarmed](InFlightGuard::disarm), any permits that the cluster granted are released unused. The cluster's
+/// response may be on its way, or lost with a connection.
 pub(crate) struct InFlightGuard<'a> {
     requests: &'a [Acquire],
-    /// The number of the last try that was sent. Zero means that dropping the guard releases nothing: either no try was sent, or
-    /// the guard was disarmed.
+    /// The number of the last try that was sent. Zero means that dropping the guard releases nothing: either
+    /// no try was sent, or the guard was disarmed.
     tries: u32,
 }
 
@@ -27,8 +28,8 @@ impl<'a> InFlightGuard<'a> {
         self.tries = try_number;
     }
 
-    /// Disarms the guard, so that dropping it releases nothing. Either the cluster has responded, or the caller knows the request
-    /// id and can check for a grant itself.
+    /// Disarms the guard, so that dropping it releases nothing. Either the cluster has responded, or the
+    /// caller knows the request id and can check for a grant itself.
     pub(crate) fn disarm(mut self) {
         self.tries = 0;
     }
@@ -39,7 +40,8 @@ impl Drop for InFlightGuard<'_> {
         if self.tries == 0 {
             return;
         }
-        // Skip requests whose id the caller chose: the caller may repeat such a request, and must then get the same permit.
+        // Skip requests whose id the caller chose: the caller may repeat such a request, and must then get
+        // the same permit.
         for Acquire { client, request, options, .. } in self.requests {
             if options.has_generated_id {
                 refund_if_granted(client, request, self.tries);

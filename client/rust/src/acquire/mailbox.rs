@@ -1,7 +1,8 @@
-//! Hands the cluster's decision on a permit request from the client's thread to the task that made the request.
+//! Hands the cluster's decision on a permit request from the client's thread to the task that made the
+//! request.
 //!
-//! If the program computes or blocks between two awaits, that task may run only after the permit has expired. So the client can
-//! take a decision back and replace it.
+//! If the program computes or blocks between two awaits, that task may run only after the permit has expired.
+//! So the client can take a decision back and replace it.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -14,7 +15,8 @@ pub(super) struct Mailbox {
     offered: Mutex<Option<Offer>>,
     /// Wakes the requesting task when a decision is available.
     filled: Notify,
-    /// Notified when the task that requested the permit checks this mailbox, and finds it empty or finds an expired permit.
+    /// Notified when the task that requested the permit checks this mailbox, and finds it empty or finds an
+    /// expired permit.
     found_empty: Notify,
 }
 
@@ -58,8 +60,8 @@ impl Mailbox {
         }
     }
 
-    /// Waits until the task that requested the permit checks this mailbox without finding a valid decision. That shows that the
-    /// task is running again.
+    /// Waits until the task that requested the permit checks this mailbox without finding a valid decision.
+    /// That shows that the task is running again.
     pub(super) async fn wait_for_receiver(&self) {
         self.found_empty.notified().await;
     }

@@ -1,10 +1,13 @@
-//! Acquires a permit and hands it to the requesting task. A permit that expires before the task takes it is replaced.
+//! Acquires a permit and hands it to the requesting task. A permit that expires before the task takes it is
+//! replaced.
 //!
-//! Awaiting an `Acquire` runs this code. A permit must be used soon after its grant, often within half a second, so it can expire
-//! on its way from the cluster ("late") or while the requesting task is busy ("unclaimed").
+//! Awaiting an `Acquire` runs this code. A permit must be used soon after its grant, often within half a
+//! second, so it can expire on its way from the cluster ("late") or while the requesting task is busy
+//! ("unclaimed").
 //!
-//! The request normally runs on the client's thread (`run_on_client_thread`). There, `acquire_until_usable` gets a permit and
-//! offers it to the requesting task through a `Mailbox`. If the permit expires first, it is refunded and requested again.
+//! The request normally runs on the client's thread (`run_on_client_thread`). There, `acquire_until_usable`
+//! gets a permit and offers it to the requesting task through a `Mailbox`. If the permit expires first, it is
+//! refunded and requested again.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -45,13 +48,14 @@ pub(crate) async fn obtain_permit(
     obtain_permit_or_result(acquire, transport).await?.into_permit()
 }
 
-/// Like `obtain_permit`, for callers that do not retry if the cluster's response is lost. The client then checks whether a permit
-/// was granted, and releases it unused.
+/// Like `obtain_permit`, for callers that do not retry if the cluster's response is lost. The client then
+/// checks whether a permit was granted, and releases it unused.
 pub(crate) async fn obtain_permit_or_refund(acquire: Acquire) -> Result<Permit, Error> {
     obtain_permit(acquire.give_back_if_unknown(), UnaryCall).await
 }
 
-/// Like `obtain_permit`, but a request with a coalesce key may get the result of another caller's vendor call instead of a permit.
+/// Like `obtain_permit`, but a request with a coalesce key may get the result of another caller's vendor call
+/// instead of a permit.
 pub(crate) fn obtain_permit_or_result(
     acquire: Acquire,
     transport: impl PermitTransport,
@@ -64,7 +68,8 @@ pub(crate) fn obtain_permit_or_result(
         Either::Right(run_on_client_thread(acquire, transport))
     };
 
-    // Mark the permit as received. The caller may use it from now on, so dropping it must no longer refund it.
+    // Mark the permit as received. The caller may use it from now on, so dropping it must no longer refund
+    // it.
     decision.inspect(|decision| {
         if let Ok(Coalesced::Permit(permit)) = decision {
             permit.mark_received();
@@ -117,12 +122,13 @@ fn run_on_client_thread(
     }
 }
 
-/// Sends the permit request, and returns the cluster's decision. With a `mailbox`, a permit that can expire is put there instead
-/// of being returned. The requesting task collects the permit, and then aborts the task that runs this function. Only
-/// `run_inline` has no mailbox, because it runs in the requesting task.
+/// Sends the permit request, and returns the cluster's decision. With a `mailbox`, a permit that can expire
+/// is put there instead of being returned. The requesting task collects the permit, and then aborts the task
+/// that runs this function. Only `run_inline` has no mailbox, because it runs in the requesting task.
 ///
-/// A permit may expire before it is collected, such as after a failover or while the program is busy. This function then releases
-/// it unused, and requests a replacement with the original request's position in the queue.
+/// A permit may expire before it is collected, such as after a failover or while the program is busy. This
+/// function then releases it unused, and requests a replacement with the original request's position in the
+/// queue.
 async fn acquire_until_usable(
     mailbox: Option<&Mailbox>,
     mut acquire: Box<Acquire>,
@@ -150,7 +156,8 @@ async fn acquire_until_usable(
         let may_be_in_use = may_be_used_by_another_worker(&acquire, &decision);
         let Some(usable_until) = handover_deadline(&decision) else { return decision };
 
-        // If the caller would get the permit even after it has expired, there is no need to watch its deadline.
+        // If the caller would get the permit even after it has expired, there is no need to watch its
+        // deadline.
         let must_withhold_if_expired = match acquire.options.if_expired {
             IfExpired::Replace => may_replace || may_be_in_use,
             IfExpired::ReplaceOrFail => true,
@@ -160,7 +167,8 @@ async fn acquire_until_usable(
             return decision;
         }
 
-        // Offer the permit to the requesting task until it expires. `cause` matters only if the task does not take it.
+        // Offer the permit to the requesting task until it expires. `cause` matters only if the task does not
+        // take it.
         let cause = if usable_until.is_over() { ExpiryCause::ArrivedLate } else { ExpiryCause::Unclaimed };
         let expired = match (cause, mailbox) {
             (ExpiryCause::ArrivedLate, _) => Some(decision),
@@ -196,14 +204,16 @@ async fn acquire_until_usable(
     }
 }
 
-/// Whether the caller chose the request id and got the permit of an earlier request, which another worker may have sent.
+/// Whether the caller chose the request id and got the permit of an earlier request, which another worker may
+/// have sent.
 fn may_be_used_by_another_worker(acquire: &Acquire, decision: &Result<Coalesced, Error>) -> bool {
     !acquire.options.has_generated_id
         && matches!(decision, Ok(Coalesced::Permit(permit)) if permit.replayed())
 }
 
-/// Until when a granted permit can be handed to its caller. A permit whose lease has ended on its way is already too late.
-/// `None` if the decision cannot expire: it is not a permit, or the permit has no deadline for sending its call.
+/// Until when a granted permit can be handed to its caller. A permit whose lease has ended on its way is
+/// already too late. `None` if the decision cannot expire: it is not a permit, or the permit has no deadline
+/// for sending its call.
 fn handover_deadline(decision: &Result<Coalesced, Error>) -> Option<Expiry> {
     match decision {
         Ok(Coalesced::Permit(permit)) if !permit.is_held() => {

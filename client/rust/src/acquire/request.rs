@@ -16,7 +16,8 @@ use crate::{
 /// The maximum number of permit requests in one call of [`Client::acquire_each`].
 pub const BATCH_MAX: usize = 1_000;
 
-/// The longest wait that the cluster allows. A request with a longer wait is sent again when this time is over.
+/// The longest wait that the cluster allows. A request with a longer wait is sent again when this time is
+/// over.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// The longest path that the cluster accepts.
@@ -49,7 +50,8 @@ pub struct Acquire {
     pub(crate) wait: Option<Duration>,
     /// The number of tries that were already made with this request id.
     pub(crate) tries_before: u32,
-    /// When the request began to wait, if it continues an earlier request's wait and keeps that position in the queue.
+    /// When the request began to wait, if it continues an earlier request's wait and keeps that position in
+    /// the queue.
     pub(crate) waits_since: Option<SleepAwareInstant>,
     /// See [`Acquire::inline`].
     pub(crate) is_inline: bool,
@@ -94,41 +96,43 @@ impl Acquire {
         self
     }
 
-    /// Sets the endpoint or LLM model that you call, without ids, such as `GET /contacts/*`. It selects no limits.
+    /// Sets the endpoint or LLM model that you call, without ids, such as `GET /contacts/*`. It selects no
+    /// limits.
     ///
-    /// If the vendor refuses a call that has no [operation](Acquire::operation), the cluster pauses only the calls to this
-    /// endpoint. It widens the pause if the vendor refuses a call to a second endpoint too.
+    /// If the vendor refuses a call that has no [operation](Acquire::operation), the cluster pauses only the
+    /// calls to this endpoint. It widens the pause if the vendor refuses a call to a second endpoint too.
     pub fn endpoint(mut self, endpoint: impl Into<String>) -> Acquire {
         self.request.endpoint = endpoint.into();
         self
     }
 
-    /// Sets the call's HTTP method, and its path with the query, such as `/crm/v3/objects/contacts/search`. The cluster finds the
-    /// route in the resource's preset, and derives the operation, cost, subject and endpoint that you have not set yourself.
+    /// Sets the call's HTTP method, and its path with the query, such as `/crm/v3/objects/contacts/search`.
+    /// The cluster finds the route in the resource's preset, and derives the operation, cost, subject and
+    /// endpoint that you have not set yourself.
     pub fn route(mut self, method: impl AsRef<str>, path: &str) -> Acquire {
         self.request.method = method.as_ref().to_owned();
         self.request.path = truncate_path(path).to_owned();
         self
     }
 
-    /// Sets the call's cost, 1 or more, which is debited from the limits that have no dimension. Default: the operation's cost in
-    /// the resource's definition, or else 1.
+    /// Sets the call's cost, 1 or more, which is debited from the limits that have no dimension. Default: the
+    /// operation's cost in the resource's definition, or else 1.
     pub fn cost(mut self, cost: u64) -> Acquire {
         self.request.cost = Some(cost);
         self
     }
 
-    /// Sets how much of a dimension, such as `input_tokens`, the call uses. The limits that count the dimension are debited by
-    /// this amount.
+    /// Sets how much of a dimension, such as `input_tokens`, the call uses. The limits that count the
+    /// dimension are debited by this amount.
     pub fn amount(mut self, dimension: impl Into<String>, amount: u64) -> Acquire {
         self.request.amounts.insert(dimension.into(), amount);
         self
     }
 
-    /// Marks the request as the retry of a call that was released with this [id](crate::Release::call_id). The request waits
-    /// while two [unanswered](crate::Release::unanswered) tries of that call hold slots, so that one broken URL cannot take all
-    /// slots. If the call's endpoint is paused, the cluster tests the endpoint with new calls before it admits retries. A
-    /// [`Limiter`](crate::Limiter) sets the id for you.
+    /// Marks the request as the retry of a call that was released with this [id](crate::Release::call_id).
+    /// The request waits while two [unanswered](crate::Release::unanswered) tries of that call hold slots, so
+    /// that one broken URL cannot take all slots. If the call's endpoint is paused, the cluster tests the
+    /// endpoint with new calls before it admits retries. A [`Limiter`](crate::Limiter) sets the id for you.
     pub fn call_id(mut self, id: impl Into<String>) -> Acquire {
         self.request.call_id = id.into();
         self
@@ -158,8 +162,8 @@ impl Acquire {
         self
     }
 
-    /// Sets how long a slot is held without renewal. Each renewal requests the same duration. Default: the resource's default
-    /// lease.
+    /// Sets how long a slot is held without renewal. Each renewal requests the same duration. Default: the
+    /// resource's default lease.
     pub fn lease(mut self, lease: Duration) -> Acquire {
         self.request.lease = Some(to_wire(lease));
         self.options.lease = Some(lease);
@@ -172,37 +176,40 @@ impl Acquire {
         self
     }
 
-    /// Returns the permit that the cluster granted to this request id, even if it has expired. The client then sends no release
-    /// and no request under another id. This is for tests that record what the cluster responds.
+    /// Returns the permit that the cluster granted to this request id, even if it has expired. The client
+    /// then sends no release and no request under another id. This is for tests that record what the cluster
+    /// responds.
     #[doc(hidden)]
     pub fn without_replacement(mut self) -> Acquire {
         self.options.if_expired = IfExpired::HandOver;
         self
     }
 
-    /// If the request ends with [`Error::OutcomeUnknown`], makes the client release any permit that was granted to it. Use this
-    /// if you will not retry with the same request id.
+    /// If the request ends with [`Error::OutcomeUnknown`], makes the client release any permit that was
+    /// granted to it. Use this if you will not retry with the same request id.
     pub fn give_back_if_unknown(mut self) -> Acquire {
         self.options.give_back_if_unknown = true;
         self
     }
 
-    /// Says that you will ask again after a denial. A request of low priority then does not skip its turn when its wait ends.
+    /// Says that you will ask again after a denial. A request of low priority then does not skip its turn
+    /// when its wait ends.
     pub fn asks_again(mut self, asks_again: bool) -> Acquire {
         self.request.asks_again = asks_again;
         self
     }
 
-    /// Runs the request in the task that awaits it, which saves a task and three wake-ups of other threads. This is for the proxy.
-    /// The caller's runtime must never block, and the client keeps a little state for each such runtime.
+    /// Runs the request in the task that awaits it, which saves a task and three wake-ups of other threads.
+    /// This is for the proxy. The caller's runtime must never block, and the client keeps a little state for
+    /// each such runtime.
     #[doc(hidden)]
     pub fn inline(mut self) -> Acquire {
         self.is_inline = true;
         self
     }
 
-    /// Ties the permit to this client's heartbeats, so that the cluster frees its slots if this process dies. This also gives the
-    /// request a new id. It is public for the proxy.
+    /// Ties the permit to this client's heartbeats, so that the cluster frees its slots if this process dies.
+    /// This also gives the request a new id. It is public for the proxy.
     #[doc(hidden)]
     pub fn for_call(mut self) -> Acquire {
         // Skip this if the user has set a lease, because the slots must then stay taken for that whole lease.
@@ -210,36 +217,39 @@ impl Acquire {
         self.with_new_id()
     }
 
-    /// Sets the request id, so that the request is debited only once even if this process crashes and another process repeats it.
-    /// For 10 minutes, the same id and body return the same permit. The id has 1 to 128 bytes and must be unique across all
-    /// resources. Default: a new UUID, which makes the client's own retries safe.
+    /// Sets the request id, so that the request is debited only once even if this process crashes and another
+    /// process repeats it. For 10 minutes, the same id and body return the same permit. The id has 1 to 128
+    /// bytes and must be unique across all resources. Default: a new UUID, which makes the client's own
+    /// retries safe.
     pub fn request_id(mut self, id: impl Into<String>) -> Acquire {
         self.request.request_id = id.into();
         self.options.has_generated_id = false;
         self
     }
 
-    /// Sets the total time for the request and its retries, in addition to [`wait_up_to`](Acquire::wait_up_to). Default: the
-    /// client's deadline.
+    /// Sets the total time for the request and its retries, in addition to
+    /// [`wait_up_to`](Acquire::wait_up_to). Default: the client's deadline.
     pub fn deadline(mut self, deadline: Duration) -> Acquire {
         self.deadline = deadline;
         self
     }
 
-    /// Sets how long the request may wait in the cluster's queue. Use `Duration::MAX` to wait indefinitely. By default, a request
-    /// does not wait, except in a [`Limiter`](crate::Limiter), which applies [its own setting](crate::Limiter::wait_up_to).
+    /// Sets how long the request may wait in the cluster's queue. Use `Duration::MAX` to wait indefinitely.
+    /// By default, a request does not wait, except in a [`Limiter`](crate::Limiter), which applies [its own
+    /// setting](crate::Limiter::wait_up_to).
     ///
-    /// Waiting requests are served by priority, then by fair shares between consumers, then by arrival, without polling. After a
-    /// lost connection or a change of leader, the client resends the request and keeps its position. After an hour, the request
-    /// moves to the end of the queue. Dropping the future removes it from the queue.
+    /// Waiting requests are served by priority, then by fair shares between consumers, then by arrival,
+    /// without polling. After a lost connection or a change of leader, the client resends the request and
+    /// keeps its position. After an hour, the request moves to the end of the queue. Dropping the future
+    /// removes it from the queue.
     pub fn wait_up_to(mut self, wait: Duration) -> Acquire {
         self.request.max_wait = if wait.is_zero() { None } else { Some(to_wire(wait.min(WAIT_MAX))) };
         self.wait = Some(wait);
         self
     }
 
-    /// Declares that an earlier request for the same call has already waited this long. This request takes over its position in
-    /// the queue, and the time counts towards [`wait_up_to`](Acquire::wait_up_to).
+    /// Declares that an earlier request for the same call has already waited this long. This request takes
+    /// over its position in the queue, and the time counts towards [`wait_up_to`](Acquire::wait_up_to).
     pub fn waited_for(mut self, waited: Duration) -> Acquire {
         self.waits_since = Some(SleepAwareInstant::ago(waited));
         self
@@ -247,9 +257,9 @@ impl Acquire {
 
     /// Adds a fallback resource. A request can have up to 8 of them.
     ///
-    /// The cluster checks the resources in the order in which you named them, and grants a permit for the first that has room. If
-    /// all are exhausted and the request [may wait](Acquire::wait_up_to), it gets a permit for whichever resource frees up
-    /// soonest.
+    /// The cluster checks the resources in the order in which you named them, and grants a permit for the
+    /// first that has room. If all are exhausted and the request [may wait](Acquire::wait_up_to), it gets a
+    /// permit for whichever resource frees up soonest.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -303,8 +313,8 @@ impl Acquire {
         self
     }
 
-    /// Generates a request id. After `for_call`, the id begins with the client's session id, which tells the cluster whose
-    /// heartbeats keep the permit alive.
+    /// Generates a request id. After `for_call`, the id begins with the client's session id, which tells the
+    /// cluster whose heartbeats keep the permit alive.
     pub(super) fn new_request_id(&self) -> String {
         if self.options.is_tied_to_heartbeats {
             self.client.nodes().network.session.new_request_id()
@@ -324,8 +334,8 @@ impl Acquire {
         self.tries_before = 0;
     }
 
-    /// Turns this into a request with a new `id`, to replace a permit that expired unused. It keeps the queue position of the
-    /// original request, which was sent at the time `since`.
+    /// Turns this into a request with a new `id`, to replace a permit that expired unused. It keeps the queue
+    /// position of the original request, which was sent at the time `since`.
     pub(crate) fn into_replacement(mut self, since: SleepAwareInstant, id: String) -> Acquire {
         if self.wait.is_some_and(|wait| !wait.is_zero()) {
             // After a suspend, the permit of every waiting request seems expired. The suspend must not use up
@@ -344,7 +354,8 @@ impl Acquire {
         self.assign_new_id();
     }
 
-    /// Deducts the time `spent` from the request's maximum wait in the queue, and any excess from its deadline.
+    /// Deducts the time `spent` from the request's maximum wait in the queue, and any excess from its
+    /// deadline.
     pub(crate) fn minus_time_spent(mut self, spent: Duration) -> Acquire {
         let wait = self.wait.unwrap_or_default();
         let excess = spent.saturating_sub(wait);
@@ -357,15 +368,15 @@ impl Acquire {
         !self.request.coalesce_key.is_empty()
     }
 
-    /// Copies this request with a new request id, and multiplies its cost and amounts so that one permit covers `count` calls. If
-    /// `count` is more than 1, the copy does not wait in the queue: it would delay other requests for capacity that it may never
-    /// use.
+    /// Copies this request with a new request id, and multiplies its cost and amounts so that one permit
+    /// covers `count` calls. If `count` is more than 1, the copy does not wait in the queue: it would delay
+    /// other requests for capacity that it may never use.
     pub(crate) fn copy_for_calls(&self, count: u64) -> Acquire {
         let mut copy = self.clone();
         let request = &mut copy.request;
 
-        // If `count` is 1, leave the cost as it is. When no cost is set, the cluster then uses the cost that the resource defines
-        // for the operation.
+        // If `count` is 1, leave the cost as it is. When no cost is set, the cluster then uses the cost that
+        // the resource defines for the operation.
         if count > 1 {
             request.cost = Some(request.cost.unwrap_or(1).saturating_mul(count));
         }

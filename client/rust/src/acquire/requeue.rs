@@ -16,8 +16,9 @@ use crate::{
     error::Error,
 };
 
-/// Gets the cluster's decision, and returns it with the time at which the decided request was sent. A request whose caller wants
-/// to wait longer than the cluster allows is queued again, which increments `requeue_count`.
+/// Gets the cluster's decision, and returns it with the time at which the decided request was sent. A request
+/// whose caller wants to wait longer than the cluster allows is queued again, which increments
+/// `requeue_count`.
 pub(super) async fn decide_with_requeues(
     acquire: &mut Acquire,
     // A shared reference would not be `Send`, because a transport need not be `Sync`.
@@ -55,8 +56,8 @@ fn refund_lost_grant(acquire: &Acquire) {
     give_back::refund_if_granted(&acquire.client, &acquire.request, tries_at_least);
 }
 
-/// The cluster queues a request for at most one hour, so the client resends the request if its caller wants to wait longer.
-/// Returns the delay before resending it after `error`, or `None` if it must not be resent.
+/// The cluster queues a request for at most one hour, so the client resends the request if its caller wants
+/// to wait longer. Returns the delay before resending it after `error`, or `None` if it must not be resent.
 fn delay_before_requeue(
     acquire: &Acquire,
     error: &Error,

@@ -1,4 +1,5 @@
-//! Exports and restores backups of a cluster. Like all requests, these are retried at another node if one fails.
+//! Exports and restores backups of a cluster. Like all requests, these are retried at another node if one
+//! fails.
 
 use tollgate_proto::v1::{self, backup_service_client::BackupServiceClient};
 use tonic::Response;
@@ -33,13 +34,16 @@ impl Cluster<'_> {
         Ok(response.await?.message)
     }
 
-    /// Restores a backup file atomically into a cluster without resources. The backup does not know of calls that were made after
-    /// it was taken. With `pause`, each resource is paused until such calls can no longer count against its limits.
+    /// Restores a backup file atomically into a cluster without resources. The backup does not know of calls
+    /// that were made after it was taken. With `pause`, each resource is paused until such calls can no
+    /// longer count against its limits.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the cluster has resources; [`Error::Invalid`] when the file is no backup, or is damaged.
+    /// [`Error::Conflict`] when the cluster has resources; [`Error::Invalid`] when the file is no backup, or
+    /// is damaged.
     pub async fn restore(&self, file: &[u8], pause: bool) -> Result<v1::RestoredBackup, Error> {
-        // Upload the file in pieces that share a random id. The response to the last piece carries the result.
+        // Upload the file in pieces that share a random id. The response to the last piece carries the
+        // result.
         let restore_id = rand::random_range(1..=u64::MAX);
         for (offset, data) in (0..).step_by(PIECE_BYTES).zip(file.chunks(PIECE_BYTES)) {
             let piece =
@@ -51,7 +55,8 @@ impl Cluster<'_> {
         Err(Error::invalid("file", "ends too early"))
     }
 
-    /// Sends one piece of the file. Retries until the deadline while the cluster says that not all nodes support restores.
+    /// Sends one piece of the file. Retries until the deadline while the cluster says that not all nodes
+    /// support restores.
     async fn send_when_upgraded(
         &self,
         piece: v1::RestoreBackupRequest,

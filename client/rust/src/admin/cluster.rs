@@ -25,8 +25,8 @@ impl<'a> Cluster<'a> {
         Cluster { client }
     }
 
-    /// Returns the leader's view of the cluster. If none of the configured nodes knows a leader, returns the view of a node that
-    /// responds.
+    /// Returns the leader's view of the cluster. If none of the configured nodes knows a leader, returns the
+    /// view of a node that responds.
     ///
     /// # Errors
     /// Only the errors that any request can have, such as [`Error::Unavailable`].
@@ -35,7 +35,8 @@ impl<'a> Cluster<'a> {
             async || call!(self.client, ReadOnly, ClusterServiceClient.get_cluster(v1::GetClusterRequest {}));
         let mut view = fetch_view().await?;
 
-        // Ask the other nodes while the view has no leader, because the node that responded may be cut off from them.
+        // Ask the other nodes while the view has no leader, because the node that responded may be cut off
+        // from them.
         for _ in 1..self.client.nodes().count() {
             if view.leader_id != NO_LEADER {
                 break;
@@ -48,10 +49,12 @@ impl<'a> Cluster<'a> {
         Ok(view)
     }
 
-    /// Adds a node to the cluster. The node first copies the Raft log, and becomes a voter once it has caught up.
+    /// Adds a node to the cluster. The node first copies the Raft log, and becomes a voter once it has caught
+    /// up.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if the node's id or an address is in use or was removed before, or if another change is in progress.
+    /// [`Error::Conflict`] if the node's id or an address is in use or was removed before, or if another
+    /// change is in progress.
     pub async fn add(&self, member: v1::AddMemberRequest) -> Result<v1::Member, Error> {
         let answer = call!(self.client, OnlyIfNotExecuted, ClusterServiceClient.add_member(member))?;
         answer.member.ok_or_else(|| Error::missing_in_response("member"))
@@ -60,18 +63,19 @@ impl<'a> Cluster<'a> {
     /// Removes a node, dead or alive.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] if the node is the last voter, or if another change is in progress.
+    /// [`Error::NotFound`]; [`Error::Conflict`] if the node is the last voter, or if another change is in
+    /// progress.
     pub async fn remove(&self, id: u64) -> Result<(), Error> {
         let request = v1::RemoveMemberRequest { id };
         call!(self.client, OnlyIfNotExecuted, ClusterServiceClient.remove_member(request)).map(drop)
     }
 
-    /// Transfers leadership to the voting node with the id `to`, or to the most up-to-date voter if `to` is 0. Returns the new
-    /// leader's id.
+    /// Transfers leadership to the voting node with the id `to`, or to the most up-to-date voter if `to`
+    /// is 0. Returns the new leader's id.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] if the node is not a voter; [`Error::Unavailable`] or [`Error::OutcomeUnknown`]
-    /// if the node did not take over.
+    /// [`Error::NotFound`]; [`Error::Conflict`] if the node is not a voter; [`Error::Unavailable`] or
+    /// [`Error::OutcomeUnknown`] if the node did not take over.
     pub async fn transfer(&self, to: u64) -> Result<u64, Error> {
         let request = v1::TransferLeadershipRequest { to };
         let answer =

@@ -8,8 +8,8 @@ use tollgate_proto::v1::{
 
 use crate::duration::to_wire;
 
-/// The definition of a resource, such as an account at a vendor: its name and its limits. All other settings have their defaults.
-/// To change those, convert it to a [`v1::Resource`].
+/// The definition of a resource, such as an account at a vendor: its name and its limits. All other settings
+/// have their defaults. To change those, convert it to a [`v1::Resource`].
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -32,7 +32,8 @@ pub struct ResourceDefinition(v1::Resource);
 pub struct LimitDefinition(v1::Limit);
 
 impl ResourceDefinition {
-    /// Creates a resource definition without limits. A name that ends in `/*`, such as `hubspot/*`, defines a template.
+    /// Creates a resource definition without limits. A name that ends in `/*`, such as `hubspot/*`, defines a
+    /// template.
     pub fn new(name: impl Into<String>) -> ResourceDefinition {
         ResourceDefinition(v1::Resource { name: name.into(), ..v1::Resource::default() })
     }
@@ -49,8 +50,8 @@ impl ResourceDefinition {
         self
     }
 
-    /// Sets the maximum time from the grant of a permit until its call reaches the vendor. The vendor may count a call that
-    /// arrives later in a different time window than the cluster did.
+    /// Sets the maximum time from the grant of a permit until its call reaches the vendor. The vendor may
+    /// count a call that arrives later in a different time window than the cluster did.
     pub fn dispatch_tolerance(mut self, tolerance: Duration) -> ResourceDefinition {
         self.0.dispatch_tolerance = Some(to_wire(tolerance));
         self
@@ -105,13 +106,15 @@ impl LimitDefinition {
         self
     }
 
-    /// Makes the limit count calls' amounts in this dimension, such as `input_tokens`. By default, it counts their cost.
+    /// Makes the limit count calls' amounts in this dimension, such as `input_tokens`. By default, it counts
+    /// their cost.
     pub fn dimension(mut self, dimension: impl Into<String>) -> LimitDefinition {
         self.0.dimension = dimension.into();
         self
     }
 
-    /// Gives the limit one counter for each key, consumer or subject. Default: one counter for the whole resource.
+    /// Gives the limit one counter for each key, consumer or subject. Default: one counter for the whole
+    /// resource.
     pub fn scope(mut self, scope: Scope) -> LimitDefinition {
         self.0.set_scope(scope);
         self

@@ -12,15 +12,16 @@ use crate::duration::from_wire;
 pub struct HeldSlot {
     /// The limit's name.
     pub limit: String,
-    /// If the limit counts each key, consumer or subject separately: the name of the one that this slot belongs to, such as
-    /// `crm-sync`. Empty if the whole resource shares the limit's slots.
+    /// If the limit counts each key, consumer or subject separately: the name of the one that this slot
+    /// belongs to, such as `crm-sync`. Empty if the whole resource shares the limit's slots.
     pub scope_value: String,
     /// The slot's index, starting at 0.
     pub index: u32,
-    /// Increases with each new holder of this slot. Together, `index` and `generation` are a fencing token, with which another
-    /// system can reject a former holder.
+    /// Increases with each new holder of this slot. Together, `index` and `generation` are a fencing token,
+    /// with which another system can reject a former holder.
     pub generation: u64,
-    /// The id of the permit that holds the slot. You can [release](crate::Client::release) the permit by this id.
+    /// The id of the permit that holds the slot. You can [release](crate::Client::release) the permit by this
+    /// id.
     pub permit_id: String,
     /// The consumer that holds the slot, as named in the request.
     pub consumer: String,
@@ -30,11 +31,11 @@ pub struct HeldSlot {
     pub operation: String,
     /// How long the slot has been held.
     pub held_for: Duration,
-    /// The remaining time of the lease. Zero if the call is unanswered, or if the lease has expired and the slot is in its grace
-    /// period, the extra time before it goes to another request.
+    /// The remaining time of the lease. Zero if the call is unanswered, or if the lease has expired and the
+    /// slot is in its grace period, the extra time before it goes to another request.
     pub lease_left: Duration,
-    /// If the call was released as [unanswered](crate::Release::unanswered): the time until the slot is free. The permit has ended,
-    /// so it cannot be released again.
+    /// If the call was released as [unanswered](crate::Release::unanswered): the time until the slot is free.
+    /// The permit has ended, so it cannot be released again.
     pub free_in: Option<Duration>,
 }
 

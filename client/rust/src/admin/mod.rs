@@ -1,5 +1,5 @@
-//! Administration of resources, tokens and nodes, using protobuf messages ([`v1`]). Requests fail over to another node if one is
-//! down.
+//! Administration of resources, tokens and nodes, using protobuf messages ([`v1`]). Requests fail over to
+//! another node if one is down.
 
 mod backup;
 pub(crate) mod definition;
@@ -27,13 +27,14 @@ use crate::{
 /// The number of resources per page when listing them.
 const PAGE_SIZE: u32 = 500;
 
-/// How long creating or updating a resource is retried while the cluster says that not all nodes support its settings.
+/// How long creating or updating a resource is retried while the cluster says that not all nodes support its
+/// settings.
 const UPGRADE_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two tries of `when_upgraded`.
 const UPGRADE_POLL: Duration = Duration::from_millis(100);
 
-/// Calls a gRPC method with the client's deadline, and returns the response message. `$repeat` is the `Repeat` variant that says
-/// whether the request may be retried.
+/// Calls a gRPC method with the client's deadline, and returns the response message. `$repeat` is the
+/// `Repeat` variant that says whether the request may be retried.
 macro_rules! call {
     ($client:expr, $repeat:ident, $service:ident . $method:ident ($request:expr)) => {{
         let client: &Client = $client;
@@ -54,8 +55,8 @@ mod tokens;
 
 pub use self::{cluster::Cluster, resources::Resources, tokens::Tokens};
 
-/// Retries a request for up to `wait` while it fails with `NOT_ALL_UPGRADED`, which means that some node may be too old for it.
-/// Even a new cluster returns this error until its nodes know each other's versions.
+/// Retries a request for up to `wait` while it fails with `NOT_ALL_UPGRADED`, which means that some node may
+/// be too old for it. Even a new cluster returns this error until its nodes know each other's versions.
 async fn when_upgraded<T, F>(wait: Duration, send: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
@@ -105,13 +106,14 @@ impl Client {
     /// Lists a proxy in the dashboard and in `tollgate top` for the next 10 s. Call it every few seconds.
     ///
     /// # Errors
-    /// [`Error::Invalid`] naming each wrong field; [`Error::Conflict`] while a node runs a version before 0.3.0.
+    /// [`Error::Invalid`] naming each wrong field; [`Error::Conflict`] while a node runs a version before
+    /// 0.3.0.
     pub async fn report_proxy(&self, report: v1::ReportProxyRequest) -> Result<(), Error> {
         self.report_proxy_and_receive(report).await.map(drop)
     }
 
-    /// Like [`report_proxy`](Client::report_proxy), and returns the requests that have arrived for the proxy, such as to pause
-    /// an import.
+    /// Like [`report_proxy`](Client::report_proxy), and returns the requests that have arrived for the proxy,
+    /// such as to pause an import.
     ///
     /// # Errors
     /// As for [`report_proxy`](Client::report_proxy).
@@ -122,8 +124,8 @@ impl Client {
         call!(self, OnlyIfNotExecuted, OverviewServiceClient.report_proxy(report))
     }
 
-    /// For proxies: claims an OAuth refresh token before its use, or reports its version afterwards. `None` while a node runs a
-    /// version before 0.5.0.
+    /// For proxies: claims an OAuth refresh token before its use, or reports its version afterwards. `None`
+    /// while a node runs a version before 0.5.0.
     ///
     /// # Errors
     /// [`Error::Invalid`] naming each wrong field.
@@ -134,8 +136,8 @@ impl Client {
         if_supported(call!(self, Always, OverviewServiceClient.claim_refresh(claim)))
     }
 
-    /// For proxies: asks the cluster which of the responses stored under a cache key are still valid. `None` while a node runs a
-    /// version before 0.4.0.
+    /// For proxies: asks the cluster which of the responses stored under a cache key are still valid. `None`
+    /// while a node runs a version before 0.4.0.
     ///
     /// # Errors
     /// [`Error::NotFound`] when there is no such resource; [`Error::Invalid`] naming each wrong field.
@@ -146,8 +148,8 @@ impl Client {
         if_supported(call!(self, ReadOnly, CacheServiceClient.check_cache(request)))
     }
 
-    /// For proxies: reports a call that changed data at the vendor, which invalidates the cached responses that it makes stale.
-    /// `None` while a node runs a version before 0.4.0.
+    /// For proxies: reports a call that changed data at the vendor, which invalidates the cached responses
+    /// that it makes stale. `None` while a node runs a version before 0.4.0.
     ///
     /// # Errors
     /// The same errors as [`check_cache`](Client::check_cache).

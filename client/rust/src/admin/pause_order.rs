@@ -6,8 +6,8 @@ use tollgate_proto::v1;
 
 use crate::duration::to_wire;
 
-/// A request to pause grants for a resource or one of its keys. By default, it pauses the whole resource until you
-/// [resume](crate::Resources::resume) it.
+/// A request to pause grants for a resource or one of its keys. By default, it pauses the whole resource
+/// until you [resume](crate::Resources::resume) it.
 ///
 /// ```no_run
 /// # use std::time::Duration;

@@ -5,8 +5,9 @@ use tollgate_proto::v1::{self, planning_service_client::PlanningServiceClient};
 use crate::{client::Client, error::Error, transport::retry_budget::RetryBudget};
 
 impl Client {
-    /// Estimates how long a planned set of vendor calls would take, which limit is the bottleneck, and when the calls would
-    /// finish. It changes nothing. A plan that can never finish is reported in the response, not as an error.
+    /// Estimates how long a planned set of vendor calls would take, which limit is the bottleneck, and when
+    /// the calls would finish. It changes nothing. A plan that can never finish is reported in the response,
+    /// not as an error.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Invalid`] naming each wrong field.

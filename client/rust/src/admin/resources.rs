@@ -1,7 +1,8 @@
 //! Resources, and their usage and history.
 //!
-//! `call!` makes one RPC within the client's deadline. Its second argument is the [`Repeat`] variant that says when a retry is
-//! safe. [`when_upgraded`] also retries while the cluster says that some node may be too old for the request.
+//! `call!` makes one RPC within the client's deadline. Its second argument is the [`Repeat`] variant that
+//! says when a retry is safe. [`when_upgraded`] also retries while the cluster says that some node may be too
+//! old for the request.
 
 use tollgate_proto::v1::{
     self, history_service_client::HistoryServiceClient, overview_service_client::OverviewServiceClient,
@@ -33,7 +34,8 @@ impl<'a> Resources<'a> {
         Resources { client }
     }
 
-    /// Adds a resource. Returns it with its defaults filled in, and with its `generation`, the version number of its definition.
+    /// Adds a resource. Returns it with its defaults filled in, and with its `generation`, the version number
+    /// of its definition.
     ///
     /// # Errors
     /// [`Error::Conflict`] if a resource with that name exists; [`Error::Invalid`] naming each wrong field.
@@ -62,8 +64,8 @@ impl<'a> Resources<'a> {
         call!(self.client, ReadOnly, ResourceServiceClient.get_resource(request))
     }
 
-    /// Lists all resources whose names begin with `prefix`, sorted by name. It lists templates, such as `hubspot/*`, but not
-    /// their instances, the resources that were created from them.
+    /// Lists all resources whose names begin with `prefix`, sorted by name. It lists templates, such as
+    /// `hubspot/*`, but not their instances, the resources that were created from them.
     ///
     /// # Errors
     /// Only the errors that any request can have, such as [`Error::Unavailable`].
@@ -97,11 +99,12 @@ impl<'a> Resources<'a> {
         }
     }
 
-    /// Replaces a resource's definition. Its `generation` (version number) must be the one that you last read. An update never
-    /// resets the usage of a limit.
+    /// Replaces a resource's definition. Its `generation` (version number) must be the one that you last
+    /// read. An update never resets the usage of a limit.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if the resource has changed since you read it; [`Error::Invalid`]; [`Error::NotFound`].
+    /// [`Error::Conflict`] if the resource has changed since you read it; [`Error::Invalid`];
+    /// [`Error::NotFound`].
     pub async fn update(&self, resource: v1::Resource) -> Result<v1::Resource, Error> {
         let request = v1::UpdateResourceRequest { resource: Some(resource) };
         let send = || async {
@@ -110,12 +113,12 @@ impl<'a> Resources<'a> {
         when_upgraded(self.client.deadline().min(UPGRADE_WAIT), send).await
     }
 
-    /// Deletes a resource, with the state of its limits and its permits. Pass the `generation` (version number) that you last
-    /// read, or 0 to delete unconditionally.
+    /// Deletes a resource, with the state of its limits and its permits. Pass the `generation` (version
+    /// number) that you last read, or 0 to delete unconditionally.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] if the resource has changed since you read it, or if the call would delete an
-    /// instance of a template that is in use.
+    /// [`Error::NotFound`]; [`Error::Conflict`] if the resource has changed since you read it, or if the call
+    /// would delete an instance of a template that is in use.
     pub async fn delete(&self, name: &str, generation: u64) -> Result<(), Error> {
         self.send_delete(v1::DeleteResourceRequest { name: name.to_owned(), generation, force: false }).await
     }
@@ -128,7 +131,8 @@ impl<'a> Resources<'a> {
         self.send_delete(v1::DeleteResourceRequest { name: name.to_owned(), generation, force: true }).await
     }
 
-    /// For proxies: like [`force_delete`](Self::force_delete), with the token of the proxy's caller in place of the client's own.
+    /// For proxies: like [`force_delete`](Self::force_delete), with the token of the proxy's caller in place
+    /// of the client's own.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Invalid`] if the token cannot be sent in a header.
@@ -147,8 +151,8 @@ impl<'a> Resources<'a> {
         response.await.map(drop).map_err(Error::from)
     }
 
-    /// For proxies: records in the audit log that a tenant was connected or removed. The event names the owner of `token`, or else
-    /// of the client's own token. `None` while a node runs a version before 0.6.0.
+    /// For proxies: records in the audit log that a tenant was connected or removed. The event names the
+    /// owner of `token`, or else of the client's own token. `None` while a node runs a version before 0.6.0.
     ///
     /// # Errors
     /// [`Error::Invalid`] naming each wrong field.
@@ -190,8 +194,9 @@ impl<'a> Resources<'a> {
 
     /// Resumes grants for a resource or one of its keys. Returns the resource with its remaining pauses.
     ///
-    /// This also ends the waits, open circuit breakers and reduced rates that the vendor's responses caused. If `key` is empty,
-    /// it resumes the resource and all of its keys, but a key that an operator paused individually stays paused.
+    /// This also ends the waits, open circuit breakers and reduced rates that the vendor's responses caused.
+    /// If `key` is empty, it resumes the resource and all of its keys, but a key that an operator paused
+    /// individually stays paused.
     ///
     /// # Errors
     /// The same errors as [`Resources::pause`].
@@ -201,8 +206,8 @@ impl<'a> Resources<'a> {
         answer.resource.ok_or_else(|| Error::missing_in_response("resource"))
     }
 
-    /// Drains, disables or reactivates a key. A draining key gets no new permits, but its existing permits can be renewed.
-    /// Returns the resource with the states of its keys.
+    /// Drains, disables or reactivates a key. A draining key gets no new permits, but its existing permits
+    /// can be renewed. Returns the resource with the states of its keys.
     ///
     /// # Errors
     /// The same errors as [`Resources::pause`].
@@ -238,7 +243,8 @@ impl<'a> Resources<'a> {
         call!(self.client, ReadOnly, ResourceServiceClient.get_resource_usage(request))
     }
 
-    /// Returns totals over all resources, a page of resources, and the running proxies. Resources that need attention come first.
+    /// Returns totals over all resources, a page of resources, and the running proxies. Resources that need
+    /// attention come first.
     ///
     /// # Errors
     /// [`Error::Invalid`]; [`Error::Other`] with `UNIMPLEMENTED` from a node of a version before 0.3.0.

@@ -23,8 +23,8 @@ use crate::duration::to_wire;
 pub struct TokenDefinition(v1::Token);
 
 impl TokenDefinition {
-    /// Defines a token with these permissions on the resources whose names match one of the patterns. In a pattern, `*` matches
-    /// one segment of a name, and a final `**` matches all remaining segments.
+    /// Defines a token with these permissions on the resources whose names match one of the patterns. In a
+    /// pattern, `*` matches one segment of a name, and a final `**` matches all remaining segments.
     pub fn new<R: Into<String>>(
         name: impl Into<String>,
         resources: impl IntoIterator<Item = R>,
@@ -50,8 +50,8 @@ impl TokenDefinition {
         self
     }
 
-    /// Puts the token in a team: a named group of tokens that can use each other's permits, shared call results and request ids.
-    /// Default: a team with the token's name.
+    /// Puts the token in a team: a named group of tokens that can use each other's permits, shared call
+    /// results and request ids. Default: a team with the token's name.
     pub fn team(mut self, name: impl Into<String>) -> TokenDefinition {
         self.0.team = name.into();
         self

@@ -22,8 +22,8 @@ impl<'a> Tokens<'a> {
         Tokens { client }
     }
 
-    /// Creates a token from a [`TokenDefinition`](crate::TokenDefinition) and returns its secret, which cannot be retrieved
-    /// again. The secret is empty for a token that authenticates by certificate.
+    /// Creates a token from a [`TokenDefinition`](crate::TokenDefinition) and returns its secret, which
+    /// cannot be retrieved again. The secret is empty for a token that authenticates by certificate.
     ///
     /// # Errors
     /// [`Error::Conflict`] if a token with that name exists; [`Error::Invalid`] naming each wrong field.
@@ -42,11 +42,12 @@ impl<'a> Tokens<'a> {
         Ok(answer.tokens)
     }
 
-    /// Checks whether the token with this secret may acquire permits for a resource. With an empty `resource`, checks whether the
-    /// token may read everything.
+    /// Checks whether the token with this secret may acquire permits for a resource. With an empty
+    /// `resource`, checks whether the token may read everything.
     ///
     /// # Errors
-    /// Only the errors that any request can have. An invalid secret is not an error: its response has no token name.
+    /// Only the errors that any request can have. An invalid secret is not an error: its response has no
+    /// token name.
     pub async fn check(&self, secret: &str, resource: &str) -> Result<v1::CheckTokenResponse, Error> {
         let request = v1::CheckTokenRequest { secret: secret.to_owned(), resource: resource.to_owned() };
         call!(self.client, ReadOnly, TokenServiceClient.check_token(request))

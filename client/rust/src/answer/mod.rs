@@ -1,7 +1,7 @@
 //! The parts of a vendor's response that concern rate limits.
 //!
-//! An `Answer` holds these parts. The client sends it to the cluster, which interprets it with the vendor's preset (built-in
-//! rules for that vendor's responses) and slows all workers down if necessary.
+//! An `Answer` holds these parts. The client sends it to the cluster, which interprets it with the vendor's
+//! preset (built-in rules for that vendor's responses) and slows all workers down if necessary.
 
 mod header_selection;
 
@@ -28,8 +28,8 @@ pub(crate) const BODY_BYTES_MAX: usize = 8 << 10;
 /// The maximum cost of a call, and its maximum amount in any dimension.
 const AMOUNT_MAX: u64 = 1_000_000_000_000;
 
-/// A vendor's raw response to one call, for the cluster to interpret. Build it from the status and headers of an `http::Response`
-/// or a `reqwest::Response`, or by hand:
+/// A vendor's raw response to one call, for the cluster to interpret. Build it from the status and headers of
+/// an `http::Response` or a `reqwest::Response`, or by hand:
 ///
 /// ```
 /// use tollgate_client::Answer;
@@ -43,12 +43,13 @@ pub struct Answer {
     headers: BTreeMap<String, String>,
     error_code: String,
     body: Vec<u8>,
-    /// The call's actual costs. They are boxed to keep `Answer` small, because it is often the error of a `Result`.
+    /// The call's actual costs. They are boxed to keep `Answer` small, because it is often the error of a
+    /// `Result`.
     costs: Option<Box<Costs>>,
     /// The response's headers are unknown, because the HTTP client's error kept only the status.
     headers_lost: bool,
-    /// True if the call was a write, such as a POST, and the HTTP client followed a redirect. This response then comes from the
-    /// redirect's target, so even a 429 does not prove that the write was not executed.
+    /// True if the call was a write, such as a POST, and the HTTP client followed a redirect. This response
+    /// then comes from the redirect's target, so even a 429 does not prove that the write was not executed.
     pub(crate) follows_write: bool,
     /// The caller's own interpretation of an error response, if it has set one.
     verdict: Option<v1::Verdict>,
@@ -81,7 +82,8 @@ impl Answer {
         Answer { headers_lost: true, ..Answer::new(status.as_u16()) }
     }
 
-    /// Fills in missing headers, error details and cost from `other`, a second record of the same vendor response.
+    /// Fills in missing headers, error details and cost from `other`, a second record of the same vendor
+    /// response.
     pub(crate) fn completed_by(mut self, other: Answer) -> Answer {
         if self.headers.is_empty() {
             self.headers = other.headers;
@@ -101,8 +103,8 @@ impl Answer {
         self.headers_lost && matches!(self.status, 429 | 503)
     }
 
-    /// Creates an answer from a response's status and headers. It keeps only the headers that may concern rate limits, and the
-    /// `Date` and `Age` that their times are relative to.
+    /// Creates an answer from a response's status and headers. It keeps only the headers that may concern
+    /// rate limits, and the `Date` and `Age` that their times are relative to.
     pub fn of(status: StatusCode, headers: &HeaderMap) -> Answer {
         let mut answer = Answer::new(status.as_u16());
         let requested = REQUESTED_HEADERS.read();
@@ -112,16 +114,16 @@ impl Answer {
         answer
     }
 
-    /// Adds a header. Names are case-insensitive, and the values of a repeated header are joined. Headers beyond a total of 32,
-    /// or of 4 KiB, are left out.
+    /// Adds a header. Names are case-insensitive, and the values of a repeated header are joined. Headers
+    /// beyond a total of 32, or of 4 KiB, are left out.
     #[must_use]
     pub fn header(mut self, name: &str, value: &str) -> Answer {
         let name = name.to_ascii_lowercase();
         let used_bytes: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let joined = self.headers.get(&name).map(|first| format!("{first}, {value}"));
         let is_repeated = joined.is_some();
-        // Add 2 bytes for the ", " that joins repeated values. A repeated header's name is counted twice, which is on the safe
-        // side.
+        // Add 2 bytes for the ", " that joins repeated values. A repeated header's name is counted twice,
+        // which is on the safe side.
         let fits = used_bytes + name.len() + value.len() + 2 <= HEADERS_BYTES_MAX;
         if fits && (is_repeated || self.headers.len() < HEADERS_MAX) {
             self.headers.insert(name, joined.unwrap_or_else(|| value.to_owned()));
@@ -129,8 +131,8 @@ impl Answer {
         self
     }
 
-    /// Sets the error code from the response body, such as `REQUEST_LIMIT_EXCEEDED`. It is truncated to 200 bytes. If you set no
-    /// code, the server looks for one in the [`body`](Answer::body).
+    /// Sets the error code from the response body, such as `REQUEST_LIMIT_EXCEEDED`. It is truncated to 200
+    /// bytes. If you set no code, the server looks for one in the [`body`](Answer::body).
     #[must_use]
     pub fn error_code(mut self, code: impl Into<String>) -> Answer {
         self.error_code = code.into();
@@ -140,8 +142,8 @@ impl Answer {
         self
     }
 
-    /// Sends a request, and reads the response as text. The answer has its status, headers and body, so a call can return this
-    /// result as it is.
+    /// Sends a request, and reads the response as text. The answer has its status, headers and body, so a
+    /// call can return this result as it is.
     ///
     /// # Errors
     /// If the request fails, or the body breaks off.
@@ -153,8 +155,8 @@ impl Answer {
         Ok((answer.body(body.as_str()), body))
     }
 
-    /// Sets the response body, in which the server looks for an error code. Pass it for error responses, and for vendors that
-    /// refuse calls with status 200, such as Shopify. A body over 8 KiB is left out.
+    /// Sets the response body, in which the server looks for an error code. Pass it for error responses, and
+    /// for vendors that refuse calls with status 200, such as Shopify. A body over 8 KiB is left out.
     #[must_use]
     pub fn body(mut self, body: impl Into<Vec<u8>>) -> Answer {
         self.body = body.into();
@@ -164,17 +166,18 @@ impl Answer {
         self
     }
 
-    /// Sets the call's actual cost, if it differs from the permit's, such as when the number of pages was not known in advance.
-    /// The difference is debited or refunded when the permit is released. Values above 10¹² are clamped.
+    /// Sets the call's actual cost, if it differs from the permit's, such as when the number of pages was not
+    /// known in advance. The difference is debited or refunded when the permit is released. Values above 10¹²
+    /// are clamped.
     #[must_use]
     pub fn cost(mut self, cost: u64) -> Answer {
         self.costs.get_or_insert_default().spent.cost = Some(cost.min(AMOUNT_MAX));
         self
     }
 
-    /// Sets the call's actual amount in one dimension, if it differs from the permit's, such as the tokens that a model
-    /// generated. Values above 10¹² are clamped. If no limit of the resource counts the dimension, the client releases the permit
-    /// without its amounts and logs a warning.
+    /// Sets the call's actual amount in one dimension, if it differs from the permit's, such as the tokens
+    /// that a model generated. Values above 10¹² are clamped. If no limit of the resource counts the
+    /// dimension, the client releases the permit without its amounts and logs a warning.
     ///
     /// ```no_run
     /// # use tollgate_client::{Answer, CallError, Client, Limiter};
@@ -200,8 +203,9 @@ impl Answer {
         self
     }
 
-    /// Sets a cost that you have read from the vendor's response: in one dimension, or with `None` on the limits that have no
-    /// dimension. Unlike [`cost`](Answer::cost), it counts only as far as the resource trusts the vendor's figures.
+    /// Sets a cost that you have read from the vendor's response: in one dimension, or with `None` on the
+    /// limits that have no dimension. Unlike [`cost`](Answer::cost), it counts only as far as the resource
+    /// trusts the vendor's figures.
     #[must_use]
     pub fn stated_cost(mut self, dimension: Option<&str>, cost: u64) -> Answer {
         let stated = &mut self.costs.get_or_insert_default().stated;
@@ -212,7 +216,8 @@ impl Answer {
         self
     }
 
-    /// States what this error means, if you know that and the vendor's preset does not. Nodes before 0.5.0 ignore it.
+    /// States what this error means, if you know that and the vendor's preset does not. Nodes before 0.5.0
+    /// ignore it.
     #[must_use]
     pub fn verdict(mut self, verdict: v1::Verdict) -> Answer {
         self.verdict = Some(verdict);
@@ -224,9 +229,9 @@ impl Answer {
         self.status
     }
 
-    /// The wait in `Retry-After`, given as seconds or as an HTTP date. A date is relative to the `Date` header, or else to `now`.
-    /// A proxy may add a value of its own, so the longest value is used. `None` if the header is missing or has a vendor-specific
-    /// format, which only the server parses.
+    /// The wait in `Retry-After`, given as seconds or as an HTTP date. A date is relative to the `Date`
+    /// header, or else to `now`. A proxy may add a value of its own, so the longest value is used. `None` if
+    /// the header is missing or has a vendor-specific format, which only the server parses.
     pub(crate) fn retry_after(&self, now: std::time::SystemTime) -> Option<Duration> {
         let text = self.headers.get("retry-after")?;
         let vendor_time = self.headers.get("date").and_then(|date| httpdate::parse_http_date(date).ok());
@@ -253,8 +258,8 @@ impl Answer {
         longest
     }
 
-    /// Whether this is a 2xx without rate limit headers, error code or body. Such a response cannot be a refusal, whichever
-    /// vendor sent it.
+    /// Whether this is a 2xx without rate limit headers, error code or body. Such a response cannot be a
+    /// refusal, whichever vendor sent it.
     pub(crate) fn is_plain_success(&self) -> bool {
         let has_no_details = self.headers.is_empty() && self.error_code.is_empty() && self.body.is_empty();
         let states_no_cost = self.costs.as_ref().is_none_or(|costs| costs.stated == Spent::default());
@@ -267,8 +272,9 @@ impl Answer {
         self.costs.as_ref().map_or(&NOTHING, |costs| &costs.spent)
     }
 
-    /// Converts the answer to its wire message. `vendor` names the preset that interprets it. The message has the costs that the
-    /// vendor stated. The costs that the caller counted (`spent`) travel in the release instead.
+    /// Converts the answer to its wire message. `vendor` names the preset that interprets it. The message has
+    /// the costs that the vendor stated. The costs that the caller counted (`spent`) travel in the release
+    /// instead.
     pub(crate) fn into_feedback(self, vendor: &str) -> v1::VendorFeedback {
         let Spent { cost, amounts } = self.costs.map(|costs| costs.stated).unwrap_or_default();
         v1::VendorFeedback {

@@ -1,7 +1,8 @@
 //! Collects records into batches, sends each batch under a permit, and distributes the results.
 //!
-//! `add` queues a record, and starts a task for each batch that the queue needs. The task (`deliver`) waits for more records, then
-//! for a permit, and only then takes the oldest records from the queue. So batches fill up while permits are scarce.
+//! `add` queues a record, and starts a task for each batch that the queue needs. The task (`deliver`) waits
+//! for more records, then for a permit, and only then takes the oldest records from the queue. So batches
+//! fill up while permits are scarce.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,8 +38,8 @@ pub(super) type SendBatch<R, T, E, C> = Box<
 type ResultSender<T, E, C> = oneshot::Sender<Result<T, BatchError<E, C>>>;
 type ResultReceiver<T, E, C> = oneshot::Receiver<Result<T, BatchError<E, C>>>;
 
-/// The result of adding a record: a guard that removes the record from the queue when dropped, and the receiver of the record's
-/// result.
+/// The result of adding a record: a guard that removes the record from the queue when dropped, and the
+/// receiver of the record's result.
 type Added<'a, R, T, E, C> = (RecordGuard<'a, R, T, E, C>, ResultReceiver<T, E, C>);
 
 /// The state that all clones of a batcher share.
@@ -51,7 +52,8 @@ pub(super) struct Batches<R, T, E, C> {
     bounds: BatchBounds,
     send: SendBatch<R, T, E, C>,
     queue: Mutex<RecordQueue<R, T, E, C>>,
-    /// Wakes unsent batches when a record is withdrawn or a batch ends unsent, so that they check whether they are still needed.
+    /// Wakes unsent batches when a record is withdrawn or a batch ends unsent, so that they check whether
+    /// they are still needed.
     queue_shrank: Notify,
     /// Limits the number of concurrent batches.
     concurrency: Semaphore,
@@ -59,8 +61,9 @@ pub(super) struct Batches<R, T, E, C> {
     unfinished: Background,
 }
 
-/// The queue of records that wait to be sent, and the batches that will send them. Records are not assigned to a batch in
-/// advance: one batch is started for every `size` records, and a batch takes the oldest records when it gets its permit.
+/// The queue of records that wait to be sent, and the batches that will send them. Records are not assigned
+/// to a batch in advance: one batch is started for every `size` records, and a batch takes the oldest records
+/// when it gets its permit.
 struct RecordQueue<R, T, E, C> {
     /// The waiting records by number, which is also their order of arrival.
     records: BTreeMap<u64, QueuedRecord<R, T, E, C>>,
@@ -168,7 +171,8 @@ where
         tokio::spawn(self.clone().run(batch, send_now, linger_until, closing, self.unfinished.track_job()));
     }
 
-    /// The task of one batch: sends it and distributes its results, or ends early if the batch is no longer needed.
+    /// The task of one batch: sends it and distributes its results, or ends early if the batch is no longer
+    /// needed.
     async fn run(
         self: Arc<Self>,
         batch: u64,
@@ -197,7 +201,8 @@ where
         let ready = async {
             let concurrency_guard = self.concurrency.acquire().await;
 
-            // Wait until the batch is full, the batcher is closed, or the time for collecting records (`linger`) is over.
+            // Wait until the batch is full, the batcher is closed, or the time for collecting records
+            // (`linger`) is over.
             let _ = timeout_at(linger_until, send_now.notified()).await;
             concurrency_guard
         };
@@ -214,7 +219,8 @@ where
         self.send_under_permit(batch).await;
     }
 
-    /// Makes the call for `batch`, passes the results to the callers, and reports the number of records to the cluster.
+    /// Makes the call for `batch`, passes the results to the callers, and reports the number of records to
+    /// the cluster.
     async fn send_under_permit(&self, batch: u64) {
         // The batch takes its records when its first permit arrives. Retries send the same records.
         let mut taken = None;
@@ -268,9 +274,9 @@ where
         TakenBatch { records: records.into(), replies }
     }
 
-    /// Resolves when this unsent batch is no longer needed, because callers have cancelled records and the other batches have
-    /// room for the rest. Only the newest batch is ever dropped in this way, so that the older batches keep their better
-    /// positions in the queue for permits.
+    /// Resolves when this unsent batch is no longer needed, because callers have cancelled records and the
+    /// other batches have room for the rest. Only the newest batch is ever dropped in this way, so that the
+    /// older batches keep their better positions in the queue for permits.
     async fn wait_until_unneeded(&self, batch: u64) {
         loop {
             // Subscribe before the check, so that no withdrawal is missed.
@@ -293,7 +299,8 @@ where
     }
 }
 
-/// A guard that a record's caller holds while it waits. Dropping it withdraws the record, unless its batch has been sent.
+/// A guard that a record's caller holds while it waits. Dropping it withdraws the record, unless its batch
+/// has been sent.
 pub(super) struct RecordGuard<'a, R, T, E, C> {
     batches: &'a Batches<R, T, E, C>,
     record: u64,
@@ -308,7 +315,8 @@ impl<R, T, E, C> Drop for RecordGuard<'_, R, T, E, C> {
     }
 }
 
-/// A guard that unregisters a batch that ends without being sent, because it was not needed or its runtime shut down.
+/// A guard that unregisters a batch that ends without being sent, because it was not needed or its runtime
+/// shut down.
 struct BatchGuard<'a, R, T, E, C> {
     batches: &'a Batches<R, T, E, C>,
     batch: u64,

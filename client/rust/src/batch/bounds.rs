@@ -14,13 +14,13 @@ const LINGER_MAX: Duration = Duration::from_secs(3_600);
 /// `BatchBounds::default().size(200)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchBounds {
-    /// The maximum number of records in a batch: 1 or more. HubSpot accepts 100, and Salesforce's composite calls 200.
-    /// Default 100.
+    /// The maximum number of records in a batch: 1 or more. HubSpot accepts 100, and Salesforce's composite
+    /// calls 200. Default 100.
     pub size: usize,
     /// How long a batch accepts more records before it requests its permit: at most 1 h. Default 50 ms.
     pub linger: Duration,
-    /// The number of concurrent batches: 1 to 10,000. Further records wait until a batch has ended, and are then sent
-    /// in full batches. Default 8.
+    /// The number of concurrent batches: 1 to 10,000. Further records wait until a batch has ended, and are
+    /// then sent in full batches. Default 8.
     pub batches: u32,
 }
 

@@ -4,7 +4,8 @@ use std::{error, fmt, sync::Arc};
 
 use crate::call::CallError;
 
-/// Why there is no result for a record. `E` is the error of one record, and `C` the error of the call for a whole batch.
+/// Why there is no result for a record. `E` is the error of one record, and `C` the error of the call for a
+/// whole batch.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum BatchError<E, C> {

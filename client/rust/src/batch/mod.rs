@@ -17,20 +17,21 @@ use crate::{
     permit::Permit,
 };
 
-/// Groups single records into batches for a vendor, with one permit per batch, and returns each record's result to its caller. It
-/// is cheap to clone, and all clones fill the same batches.
+/// Groups single records into batches for a vendor, with one permit per batch, and returns each record's
+/// result to its caller. It is cheap to clone, and all clones fill the same batches.
 ///
 /// `R` is a record, `T` its result, `E` the error of one record, and `C` the error of a whole call.
 ///
-/// A batch requests its permit when it is full or has collected records for [`BatchBounds::linger`]. It keeps accepting records
-/// while it waits for the permit, so batches fill up when permits are scarce. A batch that fails as a whole is retried like any
-/// [call](Limiter::call), and keeps waiting while the resource is paused (see [`patience`](Batcher::patience)). Individual failed
-/// records are not retried, because only the caller knows how to fix them.
+/// A batch requests its permit when it is full or has collected records for [`BatchBounds::linger`]. It keeps
+/// accepting records while it waits for the permit, so batches fill up when permits are scarce. A batch that
+/// fails as a whole is retried like any [call](Limiter::call), and keeps waiting while the resource is paused
+/// (see [`patience`](Batcher::patience)). Individual failed records are not retried, because only the caller
+/// knows how to fix them.
 ///
-/// [`add`](Batcher::add) waits for its record's result, so run at least `size · batches` adds concurrently (800 by default). With
-/// fewer, batches are sent partly empty after their linger time. If you add records sequentially, each batch has one record.
-/// `examples/import.rs` shows a whole import: `contacts.map(|contact| batcher.add(contact)).buffer_unordered(800)`, with
-/// `StreamExt` of `futures-util`.
+/// [`add`](Batcher::add) waits for its record's result, so run at least `size · batches` adds concurrently
+/// (800 by default). With fewer, batches are sent partly empty after their linger time. If you add records
+/// sequentially, each batch has one record. `examples/import.rs` shows a whole import:
+/// `contacts.map(|contact| batcher.add(contact)).buffer_unordered(800)`, with `StreamExt` of `futures-util`.
 ///
 /// ```no_run
 /// # use std::sync::Arc;
@@ -68,8 +69,9 @@ where
     E: Send + 'static,
     C: Observe + Send + Sync + 'static,
 {
-    /// Creates a batcher. Each batch acquires a permit with `request`, and is sent by `send`, which is called once per try with
-    /// the same records. `C` is the error of a whole call, and `E` is the error of a single record.
+    /// Creates a batcher. Each batch acquires a permit with `request`, and is sent by `send`, which is called
+    /// once per try with the same records. `C` is the error of a whole call, and `E` is the error of a single
+    /// record.
     ///
     /// # Errors
     /// [`Error::Invalid`] for bounds out of range.
@@ -88,17 +90,17 @@ where
         Ok(Batcher { batches: Arc::new(Batches::new(limiter, request, bounds, send)) })
     }
 
-    /// Sets how long a batch keeps requesting a permit before it fails (see [`Limiter::patience`]), so that a paused vendor does
-    /// not fail the records. It applies to the batches of all clones that start from now on. Default: the limiter's setting, or
-    /// else 25 h, within which a daily quota resets.
+    /// Sets how long a batch keeps requesting a permit before it fails (see [`Limiter::patience`]), so that a
+    /// paused vendor does not fail the records. It applies to the batches of all clones that start from now
+    /// on. Default: the limiter's setting, or else 25 h, within which a daily quota resets.
     #[must_use]
     pub fn patience(self, patience: Duration) -> Batcher<R, T, E, C> {
         self.batches.set_patience(patience);
         self
     }
 
-    /// Adds a record to a batch, and waits for its result. Dropping the future withdraws the record, unless its batch has been
-    /// sent.
+    /// Adds a record to a batch, and waits for its result. Dropping the future withdraws the record, unless
+    /// its batch has been sent.
     ///
     /// # Errors
     /// [`BatchError`].
@@ -111,8 +113,8 @@ where
         result.await.unwrap_or(Err(BatchError::Aborted))
     }
 
-    /// Stops accepting records, sends the open batches immediately, and waits until all batches have finished. If permits are
-    /// denied, this can take as long as [`patience`](Batcher::patience).
+    /// Stops accepting records, sends the open batches immediately, and waits until all batches have
+    /// finished. If permits are denied, this can take as long as [`patience`](Batcher::patience).
     pub async fn close(&self) {
         self.batches.close().await;
     }

@@ -4,8 +4,9 @@ use super::observe::{Observation, Observe};
 use crate::permit::Permit;
 
 impl Permit {
-    /// Records the vendor's status and headers, and returns the response unchanged. Use it before you convert a response to an
-    /// error, because the errors of most HTTP clients lose the headers that say how long to wait:
+    /// Records the vendor's status and headers, and returns the response unchanged. Use it before you convert
+    /// a response to an error, because the errors of most HTTP clients lose the headers that say how long to
+    /// wait:
     ///
     /// ```no_run
     /// # use tollgate_client::{CallError, Limiter};
@@ -21,9 +22,9 @@ impl Permit {
     /// # }
     /// ```
     ///
-    /// A [`Limiter`](crate::Limiter) reports the recorded status and headers to the cluster if the call's return value lacks
-    /// them. Nothing else uses them. If you manage the permit yourself, report the response with its
-    /// [release](crate::Release::answer).
+    /// A [`Limiter`](crate::Limiter) reports the recorded status and headers to the cluster if the call's
+    /// return value lacks them. Nothing else uses them. If you manage the permit yourself, report the
+    /// response with its [release](crate::Release::answer).
     pub fn answered<T: Observe>(&self, response: T) -> T {
         if let Observation::Answered(answer) = response.observe() {
             self.set_answer(answer);
@@ -31,8 +32,8 @@ impl Permit {
         response
     }
 
-    /// Determines the call's outcome from its return value and from the vendor response that it recorded with `answered`, if any.
-    /// This removes the recorded response from the permit.
+    /// Determines the call's outcome from its return value and from the vendor response that it recorded with
+    /// `answered`, if any. This removes the recorded response from the permit.
     pub(crate) fn merge_recorded_answer(&self, returned: Observation) -> Observation {
         match self.take_answer() {
             Some(answer) => returned.completed_by(answer),

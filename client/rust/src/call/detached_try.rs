@@ -1,9 +1,10 @@
-//! Keeps waiting for the vendor's response after a try has timed out or its caller has dropped it. The vendor works
-//! on the try anyway, and counts it against its concurrency limit. Only the response shows exactly when the try's slots of that
-//! limit can be freed. `Limiter::call_to_end`, the tower layer and the reqwest middleware use this.
+//! Keeps waiting for the vendor's response after a try has timed out or its caller has dropped it. The vendor
+//! works on the try anyway, and counts it against its concurrency limit. Only the response shows exactly when
+//! the try's slots of that limit can be freed. `Limiter::call_to_end`, the tower layer and the reqwest
+//! middleware use this.
 //!
-//! `run_to_end` wraps each try in a `DetachOnDrop`. Dropping that wrapper early spawns `release_on_response`, which takes over the
-//! unfinished try.
+//! `run_to_end` wraps each try in a `DetachOnDrop`. Dropping that wrapper early spawns `release_on_response`,
+//! which takes over the unfinished try.
 
 use std::{
     pin::Pin,
@@ -43,9 +44,9 @@ struct CallContext {
 }
 
 impl Limiter {
-    /// Like [`call`](Limiter::call), but a try that holds slots goes on in the background if you drop the future, or if the try
-    /// [times out](Limiter::timeout). Its slots are then freed when the vendor responds, and it is stopped when its lease ends. Use
-    /// this in a web service, whose callers may hang up.
+    /// Like [`call`](Limiter::call), but a try that holds slots goes on in the background if you drop the
+    /// future, or if the try [times out](Limiter::timeout). Its slots are then freed when the vendor
+    /// responds, and it is stopped when its lease ends. Use this in a web service, whose callers may hang up.
     ///
     /// # Errors
     /// The same errors as [`call`](Limiter::call).
@@ -89,7 +90,8 @@ impl Limiter {
 }
 
 impl<T: Observe + Send + 'static, E: Observe + Send + 'static> DetachOnDrop<T, E> {
-    /// Whether the slots would stay taken without a response. With `Unanswered::FreesSlot`, they are freed at once.
+    /// Whether the slots would stay taken without a response. With `Unanswered::FreesSlot`, they are freed at
+    /// once.
     fn needs_response_to_free_slots(&self) -> bool {
         self.permit.keeps_slots_if_dropped() && self.permit.is_held()
     }
@@ -99,8 +101,8 @@ impl<T: Observe + Send + 'static, E: Observe + Send + 'static> DetachOnDrop<T, E
         // Let the lease run out, which bounds the wait for the response.
         self.permit.stop_renewing();
 
-        // Count this as a background job, so that `Client::flush` waits for it. A program that is frozen after the flush, as
-        // on AWS Lambda, could not free the slots.
+        // Count this as a background job, so that `Client::flush` waits for it. A program that is frozen
+        // after the flush, as on AWS Lambda, could not free the slots.
         let job_guard = self.call.limiter.client.background().track_job();
         let releasing = release_on_response(self.call.clone(), self.permit.clone(), response);
         runtime.spawn(async move {
@@ -133,7 +135,8 @@ impl<T: Observe + Send + 'static, E: Observe + Send + 'static> Drop for DetachOn
     }
 }
 
-/// Releases the permit at the vendor's response. Without a response, dropping the permit releases it as unanswered.
+/// Releases the permit at the vendor's response. Without a response, dropping the permit releases it as
+/// unanswered.
 async fn release_on_response<T: Observe, E: Observe>(
     call: Arc<CallContext>,
     permit: Arc<Permit>,
@@ -142,7 +145,8 @@ async fn release_on_response<T: Observe, E: Observe>(
     let CallContext { limiter, request, id } = &*call;
     let call_id = &format_call_id(*id);
 
-    // Tell the cluster that the try was cancelled. Skip this after a timeout, which the retry loop reports itself.
+    // Tell the cluster that the try was cancelled. Skip this after a timeout, which the retry loop reports
+    // itself.
     if !permit.is_timed_out() {
         let observation = &Observation::Unanswered;
         let cancelled = FinishedTry { outcome: Outcome::Unknown, observation, call_id, keeps_slots: true };

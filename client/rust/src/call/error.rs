@@ -24,8 +24,8 @@ pub enum CallError<E> {
         /// How many times the vendor was called.
         tries: u32,
     },
-    /// The vendor refused the call because of a rate limit, and did not execute it. The status can be anything: Shopify responds
-    /// with 200.
+    /// The vendor refused the call because of a rate limit, and did not execute it. The status can be
+    /// anything: Shopify responds with 200.
     #[non_exhaustive]
     Limited {
         /// The vendor's last response.
@@ -41,11 +41,11 @@ pub enum CallError<E> {
         /// How many times the vendor was called.
         tries: u32,
     },
-    /// Another caller made this [shared](crate::Limiter::share) call, but its result is not available. The call is not idempotent
-    /// and may have been executed, so it was not repeated.
+    /// Another caller made this [shared](crate::Limiter::share) call, but its result is not available. The
+    /// call is not idempotent and may have been executed, so it was not repeated.
     MadeBefore,
-    /// The program stopped further tries, such as by stopping a pipeline. The call was not sent, was not executed, or is safe to
-    /// repeat.
+    /// The program stopped further tries, such as by stopping a pipeline. The call was not sent, was not
+    /// executed, or is safe to repeat.
     #[non_exhaustive]
     Stopped {
         /// How many times the vendor was called.
@@ -60,7 +60,8 @@ pub enum CallError<E> {
 }
 
 impl<E> CallError<E> {
-    /// Converts the error that the user's function returned with `map`, and leaves the other variants unchanged.
+    /// Converts the error that the user's function returned with `map`, and leaves the other variants
+    /// unchanged.
     pub(crate) fn map<F>(self, map: impl FnOnce(E) -> F) -> CallError<F> {
         match self {
             CallError::NoPermit { error, tries } => CallError::NoPermit { error, tries },
@@ -87,14 +88,15 @@ impl<E> CallError<E> {
     }
 }
 
-/// Wraps a boxed error so that it implements [`std::error::Error`], which `Box<dyn Error>` does not. See [`CallError::into_std`].
+/// Wraps a boxed error so that it implements [`std::error::Error`], which `Box<dyn Error>` does not. See
+/// [`CallError::into_std`].
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct AnyError(pub Box<dyn error::Error + Send + Sync>);
 
 impl<E: Into<Box<dyn error::Error + Send + Sync>>> CallError<E> {
-    /// Converts this to an error that works with `?`. Use it if the call fails with a `Box<dyn Error + Send + Sync>` or an
-    /// `anyhow::Error`:
+    /// Converts this to an error that works with `?`. Use it if the call fails with a
+    /// `Box<dyn Error + Send + Sync>` or an `anyhow::Error`:
     ///
     /// ```no_run
     /// # use std::error::Error;

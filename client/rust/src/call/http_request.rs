@@ -1,5 +1,5 @@
-//! Gives `CallRules` a uniform view of the HTTP request that a tower layer or a reqwest middleware is about to send. The
-//! request's type is generic, so this module tries to downcast it to each common request type.
+//! Gives `CallRules` a uniform view of the HTTP request that a tower layer or a reqwest middleware is about
+//! to send. The request's type is generic, so this module tries to downcast it to each common request type.
 
 use std::{
     any::Any,
@@ -84,9 +84,9 @@ impl<'r> HttpRequest<'r> {
         })
     }
 
-    /// Identifies the call by a hash of its method, URL and body. The cluster counts failures with the same id only once. A
-    /// random id would not work, because a vendor's SDK sends each of its own retries as a new call. `None` for a large or
-    /// streamed body.
+    /// Identifies the call by a hash of its method, URL and body. The cluster counts failures with the same
+    /// id only once. A random id would not work, because a vendor's SDK sends each of its own retries as a
+    /// new call. `None` for a large or streamed body.
     pub(super) fn call_id(&self) -> Option<u64> {
         let body = self.body.as_ref().filter(|body| body.len() <= BODY_BYTES_MAX)?;
         let mut hasher = DefaultHasher::new();

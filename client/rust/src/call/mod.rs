@@ -1,4 +1,5 @@
-//! Calls to vendors: each try gets a permit, each answer is reported to the cluster, and a call is retried only where that is safe.
+//! Calls to vendors: each try gets a permit, each answer is reported to the cluster, and a call is retried
+//! only where that is safe.
 
 mod answered;
 mod detached_try;

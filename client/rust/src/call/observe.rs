@@ -16,40 +16,46 @@ use crate::{
 pub enum Observation {
     /// The vendor responded, with any status.
     Answered(Answer),
-    /// The call timed out or the connection broke before a response arrived. The vendor may have executed the call.
+    /// The call timed out or the connection broke before a response arrived. The vendor may have executed the
+    /// call.
     Unanswered,
-    /// The vendor could not be reached: the connection was refused, the DNS lookup failed, or connecting timed out. Nothing was
-    /// sent, so the call is retried even if it is not idempotent. The client reports it as a vendor failure, so that the circuit
-    /// breaker can stop the calls of all workers. The permit is not refunded: the server at that address may have counted the
-    /// attempt, and an unreachable vendor must not get more calls as a result.
+    /// The vendor could not be reached: the connection was refused, the DNS lookup failed, or connecting
+    /// timed out. Nothing was sent, so the call is retried even if it is not idempotent. The client reports
+    /// it as a vendor failure, so that the circuit breaker can stop the calls of all workers. The permit is
+    /// not refunded: the server at that address may have counted the attempt, and an unreachable vendor must
+    /// not get more calls as a result.
     Unreached,
-    /// No connection could be made, either to the vendor or to the target of a redirect. Most HTTP clients follow redirects and
-    /// do not say which address failed, so the vendor may have executed the call. The call is therefore retried only if it is
-    /// idempotent, or if you declare that [redirects are not followed](crate::Limiter::follows_redirects). Its slots are freed
-    /// immediately, and it is reported like [`Unreached`](Observation::Unreached).
+    /// No connection could be made, either to the vendor or to the target of a redirect. Most HTTP clients
+    /// follow redirects and do not say which address failed, so the vendor may have executed the call. The
+    /// call is therefore retried only if it is idempotent, or if you declare that [redirects are not
+    /// followed](crate::Limiter::follows_redirects). Its slots are freed immediately, and it is reported like
+    /// [`Unreached`](Observation::Unreached).
     NoConnection,
-    /// The call was certainly not sent, for example because its permit left too little time. The permit is refunded, no vendor
-    /// failure is counted, and the call is retried even if it is not idempotent.
+    /// The call was certainly not sent, for example because its permit left too little time. The permit is
+    /// refunded, no vendor failure is counted, and the call is retried even if it is not idempotent.
     Unsent,
-    /// The call was no longer needed when its permit arrived. The permit is refunded, and the call is not retried.
+    /// The call was no longer needed when its permit arrived. The permit is refunded, and the call is not
+    /// retried.
     Unneeded,
-    /// The failure was not the vendor's, and the vendor is not working on the call, as after an error in parsing a complete
-    /// response. The call is not retried.
+    /// The failure was not the vendor's, and the vendor is not working on the call, as after an error in
+    /// parsing a complete response. The call is not retried.
     Failed,
-    /// An error of unknown origin. The vendor may still be working on the call, so it keeps its slots as if it were
-    /// [`Unanswered`](Observation::Unanswered). The call is not retried, and no vendor failure is counted.
+    /// An error of unknown origin. The vendor may still be working on the call, so it keeps its slots as if
+    /// it were [`Unanswered`](Observation::Unanswered). The call is not retried, and no vendor failure is
+    /// counted.
     Inconclusive,
 }
 
-/// A value that describes the outcome of a call, such as an HTTP client's response or error. It is implemented for
-/// `http::Response`, for reqwest's responses and errors (with the feature `reqwest`), for [`Answer`] and [`Observation`] alone or
-/// paired with any value, and for a `Result` of such types.
+/// A value that describes the outcome of a call, such as an HTTP client's response or error. It is
+/// implemented for `http::Response`, for reqwest's responses and errors (with the feature `reqwest`), for
+/// [`Answer`] and [`Observation`] alone or paired with any value, and for a `Result` of such types.
 ///
-/// Text, numbers, lists and `()` count as a successful call, so return an error if the call failed, as `error_for_status()?`
-/// does. For a value of your own type, return `(Answer::new(200), value)`.
+/// Text, numbers, lists and `()` count as a successful call, so return an error if the call failed, as
+/// `error_for_status()?` does. For a value of your own type, return `(Answer::new(200), value)`.
 ///
-/// Some vendors, such as Salesforce, Google and Shopify, give the reason for a refusal in the body. For these, return
-/// `(Answer, response)` with the [body](Answer::body) in the answer. A response alone reports only its status and headers.
+/// Some vendors, such as Salesforce, Google and Shopify, give the reason for a refusal in the body. For
+/// these, return `(Answer, response)` with the [body](Answer::body) in the answer. A response alone reports
+/// only its status and headers.
 ///
 /// ```
 /// use tollgate_client::{Answer, Observation, Observe};
@@ -82,18 +88,18 @@ pub trait Observe {
     /// Returns the outcome of the call.
     fn observe(&self) -> Observation;
 
-    /// Lets this value keep the call's slots held. If the vendor is still working on the call, such as while a body streams, keep
-    /// the guard and drop it when the call ends. If the response is complete, return the guard, as the default does, and the
-    /// slots are freed immediately.
+    /// Lets this value keep the call's slots held. If the vendor is still working on the call, such as while
+    /// a body streams, keep the guard and drop it when the call ends. If the response is complete, return the
+    /// guard, as the default does, and the slots are freed immediately.
     fn hold(&mut self, slots: SlotGuard) -> Option<SlotGuard> {
         Some(slots)
     }
 }
 
 impl Observation {
-    /// Merges two sources of a call's outcome: `self` comes from the call's return value, and `answer` is the vendor response
-    /// that the call recorded with `Permit::answered`. A recorded success does not override a later failure, such as a truncated
-    /// body.
+    /// Merges two sources of a call's outcome: `self` comes from the call's return value, and `answer` is the
+    /// vendor response that the call recorded with `Permit::answered`. A recorded success does not override a
+    /// later failure, such as a truncated body.
     pub(crate) fn completed_by(self, answer: Answer) -> Observation {
         match self {
             Observation::Answered(returned) if returned.status() == answer.status() => {
@@ -141,7 +147,8 @@ impl Observation {
             Observation::Unanswered => Outcome::Timeout,
             Observation::Unreached | Observation::NoConnection => Outcome::ServerError,
             Observation::Unsent | Observation::Unneeded => Outcome::NotSent,
-            // A failure in the worker says nothing about the vendor, so it is reported as neither a success nor a vendor failure.
+            // A failure in the worker says nothing about the vendor, so it is reported as neither a success
+            // nor a vendor failure.
             Observation::Failed | Observation::Inconclusive => Outcome::Unknown,
         }
     }
@@ -159,8 +166,8 @@ impl Observe for Answer {
     }
 }
 
-/// The `Answer` is reported to the cluster. If the second element is a `reqwest::Response`, it holds the call's slots until its
-/// body has ended.
+/// The `Answer` is reported to the cluster. If the second element is a `reqwest::Response`, it holds the
+/// call's slots until its body has ended.
 impl<T: 'static> Observe for (Answer, T) {
     fn observe(&self) -> Observation {
         self.0.observe()
@@ -171,8 +178,8 @@ impl<T: 'static> Observe for (Answer, T) {
     }
 }
 
-/// The `Observation` is reported to the cluster. If the second element is a `reqwest::Response`, it holds the call's slots until
-/// its body has ended.
+/// The `Observation` is reported to the cluster. If the second element is a `reqwest::Response`, it holds the
+/// call's slots until its body has ended.
 impl<T: 'static> Observe for (Observation, T) {
     fn observe(&self) -> Observation {
         self.0.clone()
@@ -208,14 +215,15 @@ observe_as_success!((), bool, i32, i64, u32, u64, usize, f64, String, Vec<T> whe
 #[cfg(feature = "reqwest")]
 observe_as_success!(bytes::Bytes, serde_json::Value);
 
-/// Reports the status and the headers. To report the error code in the body, read the body yourself and pass it to
-/// [`Answer::body`].
+/// Reports the status and the headers. To report the error code in the body, read the body yourself and pass
+/// it to [`Answer::body`].
 impl<T> Observe for http::Response<T> {
     fn observe(&self) -> Observation {
         Observation::Answered(Answer::of(self.status(), self.headers()))
     }
 
-    /// Holds the slots only if the body is a [`HeldBody`](crate::HeldBody). Any other body is assumed to be complete.
+    /// Holds the slots only if the body is a [`HeldBody`](crate::HeldBody). Any other body is assumed to be
+    /// complete.
     fn hold(&mut self, slots: SlotGuard) -> Option<SlotGuard> {
         held_body::pass_slots_to_body(self, slots)
     }
@@ -237,11 +245,11 @@ impl<T: Observe, E: Observe> Observe for Result<T, E> {
     }
 }
 
-/// A boxed `reqwest::Error` is classified like an unboxed one. Any other error counts as `Unanswered` if a timeout or a
-/// failed connection has caused it, and otherwise as `Inconclusive`.
+/// A boxed `reqwest::Error` is classified like an unboxed one. Any other error counts as `Unanswered` if a
+/// timeout or a failed connection has caused it, and otherwise as `Inconclusive`.
 ///
-/// Even "connection refused" does not prove that the call was not sent: the error may come from a database write that your code
-/// made after the vendor call.
+/// Even "connection refused" does not prove that the call was not sent: the error may come from a database
+/// write that your code made after the vendor call.
 impl Observe for Box<dyn error::Error + Send + Sync> {
     fn observe(&self) -> Observation {
         #[cfg(feature = "reqwest")]
@@ -252,7 +260,8 @@ impl Observe for Box<dyn error::Error + Send + Sync> {
     }
 }
 
-/// A wrapped `reqwest::Error` or [`Answer`] is classified like an unwrapped one. Any other error is classified like a boxed one.
+/// A wrapped `reqwest::Error` or [`Answer`] is classified like an unwrapped one. Any other error is
+/// classified like a boxed one.
 #[cfg(feature = "anyhow")]
 impl Observe for anyhow::Error {
     fn observe(&self) -> Observation {
@@ -292,8 +301,8 @@ fn is_timeout_or_disconnect(error: &(dyn error::Error + 'static)) -> bool {
     }
 }
 
-/// Whether an error was caused by a refused connection, which proves that nothing was sent. Other I/O errors do not prove that,
-/// because they can occur in the middle of a call.
+/// Whether an error was caused by a refused connection, which proves that nothing was sent. Other I/O errors
+/// do not prove that, because they can occur in the middle of a call.
 #[cfg(feature = "tower")]
 pub(crate) fn is_refused_connection(error: &(dyn error::Error + 'static)) -> bool {
     iter::successors(Some(error), |cause| cause.source())

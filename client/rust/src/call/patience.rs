@@ -20,11 +20,13 @@ use crate::{
     permit::IfExpired,
 };
 
-/// Requests a permit, and retries after temporary failures. Returns a usable permit, or the result of another caller's call.
+/// Requests a permit, and retries after temporary failures. Returns a usable permit, or the result of another
+/// caller's call.
 ///
-/// `time_left` is the time that remains for retries, and each failed attempt reduces it. Each attempt waits in the cluster's queue for
-/// as long as the request allows. If the cluster's response is lost, a permit may have been granted, so the next attempt reuses
-/// the request id. If there is no next attempt, that permit is released unused.
+/// `time_left` is the time that remains for retries, and each failed attempt reduces it. Each attempt waits
+/// in the cluster's queue for as long as the request allows. If the cluster's response is lost, a permit may
+/// have been granted, so the next attempt reuses the request id. If there is no next attempt, that permit is
+/// released unused.
 pub(super) async fn acquire_with_retries(
     request: &Acquire,
     time_left: &mut Duration,
@@ -43,7 +45,8 @@ pub(super) async fn acquire_with_retries(
             _ => request.clone(),
         };
 
-        // If this function returns or is cancelled before the retry, the guard releases a permit that may have been granted.
+        // If this function returns or is cancelled before the retry, the guard releases a permit that may
+        // have been granted.
         let is_outcome_unknown = attempt.tries_before > 0;
         let in_flight =
             if is_outcome_unknown { Some(InFlightGuard::after_unknown_outcome(&attempt)) } else { None };

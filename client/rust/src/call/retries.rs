@@ -7,25 +7,26 @@ use tollgate_proto::v1::{Blame, Retry};
 use super::observe::Observation;
 use crate::feedback::Understood;
 
-/// A retry delay is lengthened by a random amount of up to `delay / JITTER_DIVISOR`, so that calls that failed together do not
-/// retry together. Jitter never shortens the delay, so no retry comes too early.
+/// A retry delay is lengthened by a random amount of up to `delay / JITTER_DIVISOR`, so that calls that
+/// failed together do not retry together. Jitter never shortens the delay, so no retry comes too early.
 const JITTER_DIVISOR: u32 = 2;
 
-/// The minimum base delay for retrying a 429 or 503 whose `Retry-After` header is unknown. This happens when the HTTP client's
-/// error keeps only the status, as with reqwest's `error_for_status`.
+/// The minimum base delay for retrying a 429 or 503 whose `Retry-After` header is unknown. This happens when
+/// the HTTP client's error keeps only the status, as with reqwest's `error_for_status`.
 const UNKNOWN_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The retry policy for vendor calls.
 ///
-/// The cluster decides whether a call may be repeated, from the vendor's response and the resource's retry budget. A call that
-/// never reached the vendor is always repeated.
+/// The cluster decides whether a call may be repeated, from the vendor's response and the resource's retry
+/// budget. A call that never reached the vendor is always repeated.
 ///
-/// The delay after try `n` is `base · 2ⁿ⁻¹` plus up to 50% of jitter, or the response's `Retry-After` if that is longer. It counts
-/// from the response, and applies even if the cluster would grant a permit sooner. The retry then waits in the cluster's queue
-/// like any other request.
+/// The delay after try `n` is `base · 2ⁿ⁻¹` plus up to 50% of jitter, or the response's `Retry-After` if that
+/// is longer. It counts from the response, and applies even if the cluster would grant a permit sooner. The
+/// retry then waits in the cluster's queue like any other request.
 ///
-/// If `Retry-After` exceeds `delay_max` and the cluster has paused grants because of the response, the retry joins the queue
-/// after `delay_max`. If the cluster has not paused grants, the call ends, because the vendor would refuse an earlier retry.
+/// If `Retry-After` exceeds `delay_max` and the cluster has paused grants because of the response, the retry
+/// joins the queue after `delay_max`. If the cluster has not paused grants, the call ends, because the vendor
+/// would refuse an earlier retry.
 ///
 /// Later versions may add fields, so start from the default, as in `Retries::default().tries(3)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,8 +109,8 @@ pub(super) enum RetryDecision {
 /// The facts about a finished try that decide whether it is retried.
 pub(super) struct TryFacts<'a> {
     pub(super) observation: &'a Observation,
-    /// The cluster's interpretation of the vendor's response. `None` if the cluster could not interpret it or could not be
-    /// reached.
+    /// The cluster's interpretation of the vendor's response. `None` if the cluster could not interpret it or
+    /// could not be reached.
     pub(super) interpretation: Option<&'a Understood>,
     /// The response's `Retry-After`, if it has a standard HTTP format.
     pub(super) retry_after: Option<Duration>,
@@ -133,8 +134,8 @@ impl TryFacts<'_> {
 }
 
 impl Retries {
-    /// For programs with their own retry loop: the delay after try `n` of an idempotent call, where the first try is 1. `None` if
-    /// the call should not be retried.
+    /// For programs with their own retry loop: the delay after try `n` of an idempotent call, where the first
+    /// try is 1. `None` if the call should not be retried.
     pub fn pause_after(
         &self,
         observation: &Observation,
@@ -153,13 +154,14 @@ impl Retries {
         }
     }
 
-    /// Decides whether and when to retry after try `n`, where the first try is 1. `random`, from 0 to 1, determines the jitter.
+    /// Decides whether and when to retry after try `n`, where the first try is 1. `random`, from 0 to 1,
+    /// determines the jitter.
     pub(super) fn decide(&self, facts: &TryFacts<'_>, n: u32, random: f64) -> RetryDecision {
         if n >= self.tries || !self.allows_retry(facts) {
             return RetryDecision::Stop;
         }
-        // A `Retry-After` above `delay_max` ends the call, unless the cluster has paused grants: the retry can then spend the
-        // rest of the time in the cluster's queue.
+        // A `Retry-After` above `delay_max` ends the call, unless the cluster has paused grants: the retry
+        // can then spend the rest of the time in the cluster's queue.
         let is_paused = facts.interpretation.is_some_and(|interpretation| interpretation.wait.is_some());
         let retry_after = facts.retry_after.unwrap_or_default();
         if retry_after > self.delay_max && !is_paused {
@@ -173,8 +175,9 @@ impl Retries {
             _ => self.base,
         };
 
-        // Wait for the vendor's `Retry-After` (up to `delay_max`) instead of relying on the cluster to enforce it. The cluster
-        // may grant a permit too early, if it caps the waits that vendors ask for or could not store the feedback.
+        // Wait for the vendor's `Retry-After` (up to `delay_max`) instead of relying on the cluster to
+        // enforce it. The cluster may grant a permit too early, if it caps the waits that vendors ask for or
+        // could not store the feedback.
         let backoff = Retries { base, ..*self }.delay(n, random);
         RetryDecision::RetryAfter(backoff.max(retry_after.min(self.delay_max)))
     }
@@ -182,14 +185,16 @@ impl Retries {
     /// Whether the outcome of the try permits a retry.
     fn allows_retry(&self, facts: &TryFacts<'_>) -> bool {
         match facts.observation {
-            // Do not repeat a write that was redirected: the vendor may have executed it before it sent the redirect.
+            // Do not repeat a write that was redirected: the vendor may have executed it before it sent the
+            // redirect.
             Observation::Answered(answer) if answer.follows_write && !facts.idempotent => false,
             Observation::Answered(answer) => match facts.advice_for_response(answer.status()) {
                 Retry::Yes => true,
                 Retry::IfIdempotent => facts.idempotent && self.on_server_errors,
                 _ => false,
             },
-            // The vendor may have executed the call. Even a failure to connect may have come after a redirect.
+            // The vendor may have executed the call. Even a failure to connect may have come after a
+            // redirect.
             Observation::Unanswered | Observation::NoConnection => {
                 facts.cluster_advice() != Retry::No && facts.idempotent && self.on_timeouts
             }
@@ -200,8 +205,8 @@ impl Retries {
         }
     }
 
-    /// The delay after try `n`, where the first try is 1: `base · 2ⁿ⁻¹` plus jitter, at most `delay_max`. The exponential part is
-    /// capped below `delay_max`, so that there is always room for jitter.
+    /// The delay after try `n`, where the first try is 1: `base · 2ⁿ⁻¹` plus jitter, at most `delay_max`. The
+    /// exponential part is capped below `delay_max`, so that there is always room for jitter.
     fn delay(&self, n: u32, random: f64) -> Duration {
         let growth = 2_u32.saturating_pow(n.saturating_sub(1));
         // For example, a `delay_max` of 60 s gives 40 s, to which jitter adds up to 20 s.
@@ -211,7 +216,8 @@ impl Retries {
     }
 }
 
-/// Decides on a retry from the HTTP status, if the cluster gave no advice: it did not respond, or is older than 0.5.0.
+/// Decides on a retry from the HTTP status, if the cluster gave no advice: it did not respond, or is older
+/// than 0.5.0.
 fn retry_by_status(status: u16, interpretation: Option<&Understood>) -> Retry {
     if is_refused(status, interpretation) {
         return Retry::Yes;
@@ -223,8 +229,8 @@ fn retry_by_status(status: u16, interpretation: Option<&Understood>) -> Retry {
 /// Whether the vendor refused the call because of a limit, and did not perform it.
 pub(super) fn is_refused(status: u16, interpretation: Option<&Understood>) -> bool {
     match interpretation {
-        // Trust `limited` for a 5xx only if the node also sent retry advice. Nodes before 0.5.0 send no advice, and they mark a
-        // 503 as `limited` although the vendor may have performed the call.
+        // Trust `limited` for a 5xx only if the node also sent retry advice. Nodes before 0.5.0 send no
+        // advice, and they mark a 503 as `limited` although the vendor may have performed the call.
         Some(interpretation) => {
             let has_retry_advice = interpretation.retry != Retry::Unspecified;
             interpretation.limited && (has_retry_advice || status < 500)
@@ -359,8 +365,8 @@ mod tests {
             assert_eq!(Retries::none().decide(&facts, FIRST_TRY, NO_JITTER), RetryDecision::Stop);
 
             let strict = Retries { on_server_errors: false, on_timeouts: false, ..Retries::default() };
-            // This policy retries only calls that the vendor has not executed: the rows that are retried without being
-            // idempotent.
+            // This policy retries only calls that the vendor has not executed: the rows that are retried
+            // without being idempotent.
             let was_not_executed = is_retried && !idempotent;
             assert_eq!(
                 strict.decide(&facts, FIRST_TRY, NO_JITTER) != RetryDecision::Stop,
@@ -391,8 +397,8 @@ mod tests {
     fn every_retry_waits_for_at_least_the_backoff() {
         let observation = Observation::Answered(Answer::new(429));
         let millis = Duration::from_millis;
-        // Each row has the cluster's pause, the vendor's `Retry-After`, the try's number and the expected delay. Times are in ms.
-        // The delay is the longer of 500 ms · 2ⁿ⁻¹ and `Retry-After`, up to 60 s.
+        // Each row has the cluster's pause, the vendor's `Retry-After`, the try's number and the expected
+        // delay. Times are in ms. The delay is the longer of 500 ms · 2ⁿ⁻¹ and `Retry-After`, up to 60 s.
         for (cluster_pause, retry_after, n, pause) in [
             (Some(0), None, 1, 500),
             (Some(1), None, 1, 500),

@@ -4,12 +4,13 @@ use crate::{acquire::request::Acquire, client::Client, debug::debug, permit::Per
 
 use super::{http_request::HttpRequest, into_acquire::IntoAcquire, limiter::Limiter};
 
-/// Configures how a [`PermitLayer`](crate::PermitLayer) or [`PermitMiddleware`](crate::PermitMiddleware) handles each request:
-/// which permit it needs, whether it is safe to repeat, and how it is modified before it is sent.
+/// Configures how a [`PermitLayer`](crate::PermitLayer) or [`PermitMiddleware`](crate::PermitMiddleware)
+/// handles each request: which permit it needs, whether it is safe to repeat, and how it is modified before
+/// it is sent.
 ///
-/// The cluster gets the method and the path of each request, and applies the [routes](Acquire::route) of the resource's preset. This
-/// works for `reqwest::Request`, and for an `http::Request` whose body is a string, bytes or empty. For other types, set the route
-/// in [`CallRules::by`].
+/// The cluster gets the method and the path of each request, and applies the [routes](Acquire::route) of the
+/// resource's preset. This works for `reqwest::Request`, and for an `http::Request` whose body is a string,
+/// bytes or empty. For other types, set the route in [`CallRules::by`].
 ///
 /// ```
 /// use tollgate_client::{CallRules, Client, Limiter};
@@ -33,15 +34,16 @@ type IsIdempotent<Request> = dyn Fn(&Request) -> bool + Send + Sync;
 type Prepare<Request> = dyn Fn(&mut Request, &Permit) + Send + Sync;
 
 impl<Request> CallRules<Request> {
-    /// Creates a configuration in which every HTTP request needs the same kind of permit. Pass a resource name or a permit
-    /// request.
+    /// Creates a configuration in which every HTTP request needs the same kind of permit. Pass a resource
+    /// name or a permit request.
     pub fn new(limiter: Limiter, permit: impl IntoAcquire) -> CallRules<Request> {
         let template = permit.into_acquire(&limiter.client);
         // Each clone requests a permit of its own.
         CallRules::by(limiter, move |_, _| template.clone())
     }
 
-    /// Creates a configuration that calls the function `acquire` to build the permit request for each HTTP request.
+    /// Creates a configuration that calls the function `acquire` to build the permit request for each HTTP
+    /// request.
     pub fn by(
         limiter: Limiter,
         acquire: impl Fn(&Client, &Request) -> Acquire + Send + Sync + 'static,
@@ -49,8 +51,8 @@ impl<Request> CallRules<Request> {
         CallRules { limiter, acquire: Box::new(acquire), idempotent: None, prepare: None }
     }
 
-    /// Declares which requests are safe to repeat. This overrides [`Limiter::idempotent`] and the preset's routes, which know
-    /// exceptions such as a PUT that adds a comment.
+    /// Declares which requests are safe to repeat. This overrides [`Limiter::idempotent`] and the preset's
+    /// routes, which know exceptions such as a PUT that adds a comment.
     #[must_use]
     pub fn idempotent_if(
         mut self,
@@ -60,8 +62,8 @@ impl<Request> CallRules<Request> {
         self
     }
 
-    /// Sets a function that modifies each request once its permit is granted, such as to add the credential that [`Permit::key`]
-    /// names.
+    /// Sets a function that modifies each request once its permit is granted, such as to add the credential
+    /// that [`Permit::key`] names.
     #[must_use]
     pub fn prepare(
         mut self,
@@ -90,11 +92,13 @@ impl<Request> CallRules<Request> {
         (limiter, acquire)
     }
 
-    /// Copies the limiter, and sets the call id and the idempotence of `request`. `http` is `None` if the request's type is unknown.
+    /// Copies the limiter, and sets the call id and the idempotence of `request`. `http` is `None` if the
+    /// request's type is unknown.
     fn limiter_for(&self, request: &Request, http: Option<&HttpRequest<'_>>) -> Limiter {
         let mut limiter = Limiter { call_id: http.and_then(HttpRequest::call_id), ..self.limiter.clone() };
-        // Decide whether the request is safe to repeat. With a header such as `X-HTTP-Method-Override`, default to no: the preset
-        // would judge by the request's own method, but the vendor executes the method in the header.
+        // Decide whether the request is safe to repeat. With a header such as `X-HTTP-Method-Override`,
+        // default to no: the preset would judge by the request's own method, but the vendor executes the
+        // method in the header.
         let overrides_method = http.is_some_and(HttpRequest::overrides_its_method);
         if let Some(is_idempotent) = &self.idempotent {
             limiter.idempotent = Some(is_idempotent(request));

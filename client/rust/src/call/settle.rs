@@ -1,8 +1,9 @@
 //! Reports the outcome of a call and releases its permit.
 //!
-//! The retry loop in `tries.rs` calls this after each try. A release ends the permit and carries the vendor's response. A report
-//! carries the response without ending the permit. The cluster replies to both with an [`Understood`], which says whether to
-//! retry. Its field `verdict` classifies the response, for example by whether the vendor performed the call.
+//! The retry loop in `tries.rs` calls this after each try. A release ends the permit and carries the vendor's
+//! response. A report carries the response without ending the permit. The cluster replies to both with an
+//! [`Understood`], which says whether to retry. Its field `verdict` classifies the response, for example by
+//! whether the vendor performed the call.
 //!
 //! [`release_after_try`] takes one of three paths:
 //!
@@ -24,13 +25,14 @@ use crate::{
     permit::{Permit, release::Release, released::Released, result_to_share::ResultToShare},
 };
 
-/// The deadline for releasing a permit. It is longer than a failover takes. If the vendor's response might be a refusal, the call
-/// waits up to this long for the release, because the cluster's reply says whether it is one.
+/// The deadline for releasing a permit. It is longer than a failover takes. If the vendor's response might be
+/// a refusal, the call waits up to this long for the release, because the cluster's reply says whether it is
+/// one.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long a call waits for its permit's release when the vendor's response cannot be a refusal. The call does not need the
-/// cluster's reply then, but waiting lets the release reach the cluster before the next permit request. A healthy cluster
-/// responds far sooner.
+/// How long a call waits for its permit's release when the vendor's response cannot be a refusal. The call
+/// does not need the cluster's reply then, but waiting lets the release reach the cluster before the next
+/// permit request. A healthy cluster responds far sooner.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// How one try of a call ended.
@@ -47,7 +49,8 @@ pub(super) struct FinishedTry<'a> {
 }
 
 impl<'a> FinishedTry<'a> {
-    /// The call id to send to the cluster, which needs it only for failures. It is empty if the try has certainly succeeded.
+    /// The call id to send to the cluster, which needs it only for failures. It is empty if the try has
+    /// certainly succeeded.
     fn call_id_unless_succeeded(self) -> &'a str {
         let may_have_failed = self.outcome != Outcome::Ok || may_be_refused(self.observation);
         if may_have_failed { self.call_id } else { "" }
@@ -59,8 +62,9 @@ pub(super) fn format_call_id(call_id: u64) -> String {
     format!("{call_id:016x}")
 }
 
-/// Reports a try that has timed out or was cancelled, while the client still waits for its response in the background. There is
-/// no response to interpret, so the cluster's reply only says whether the resource's retry budget is spent.
+/// Reports a try that has timed out or was cancelled, while the client still waits for its response in the
+/// background. There is no response to interpret, so the cluster's reply only says whether the resource's
+/// retry budget is spent.
 pub(super) fn report_pending_try(
     limiter: &Limiter,
     request: &AcquirePermitRequest,
@@ -71,8 +75,8 @@ pub(super) fn report_pending_try(
     send_report(report)
 }
 
-/// Reports the vendor's response without releasing the permit, and returns the cluster's reply. `None` if there is
-/// nothing to report, or if the cluster did not respond in time.
+/// Reports the vendor's response without releasing the permit, and returns the cluster's reply. `None` if
+/// there is nothing to report, or if the cluster did not respond in time.
 pub(super) async fn report_answer(
     limiter: &Limiter,
     request: &AcquirePermitRequest,
@@ -80,7 +84,8 @@ pub(super) async fn report_answer(
     finished_try: FinishedTry<'_>,
 ) -> Option<Understood> {
     let Observation::Answered(answer) = finished_try.observation else { return None };
-    // A plain success is a 2xx without rate limit headers, error code or body, so there is nothing to interpret.
+    // A plain success is a 2xx without rate limit headers, error code or body, so there is nothing to
+    // interpret.
     if answer.is_plain_success() || !is_valid_status(answer.status()) {
         return None;
     }
@@ -92,7 +97,8 @@ pub(super) async fn report_answer(
 /// Releases the permit after one try of a vendor call, and returns the cluster's reply. Returns
 /// `None` if the reply has no `Understood`, or if the cluster did not respond in time.
 ///
-/// `shared_result` is a result to share with other callers. The release continues if the caller stops waiting.
+/// `shared_result` is a result to share with other callers. The release continues if the caller stops
+/// waiting.
 pub(super) async fn release_after_try(
     limiter: &Limiter,
     request: &AcquirePermitRequest,
@@ -104,7 +110,8 @@ pub(super) async fn release_after_try(
     // With `detaches_tries`, a try that has timed out keeps waiting for the vendor's response.
     let continues_in_background = keeps_slots && limiter.detaches_tries && permit.is_timed_out();
     if continues_in_background {
-        // Report the timeout without a release. The background task releases the permit when the vendor responds.
+        // Report the timeout without a release. The background task releases the permit when the vendor
+        // responds.
         let reporting = report_pending_try(limiter, request, &permit, finished_try);
         return spawn_and_wait(limiter, RELEASE_WAIT, reporting).await;
     }
@@ -133,7 +140,8 @@ fn with_shared_result(release: Release, result: ResultToShare) -> Release {
     release.result(result.bytes).keep_result_for(result.keep_for)
 }
 
-/// Runs the future `reporting` in the background, and waits up to `max_wait` for its result. It keeps running after that.
+/// Runs the future `reporting` in the background, and waits up to `max_wait` for its result. It keeps running
+/// after that.
 async fn spawn_and_wait(
     limiter: &Limiter,
     max_wait: Duration,
@@ -164,7 +172,8 @@ fn build_release_and_report(
         release = release.unanswered();
     }
 
-    // Attach the vendor's response, unless its status is outside of 100 to 599, which the server would reject.
+    // Attach the vendor's response, unless its status is outside of 100 to 599, which the server would
+    // reject.
     if let Observation::Answered(answer) = observation
         && is_valid_status(answer.status())
     {
@@ -199,11 +208,13 @@ fn is_valid_status(status: u16) -> bool {
     (100..=599).contains(&status)
 }
 
-/// Reports the call's failure, and then releases the permit in a separate request that publishes `unknown_marker`. One request
-/// cannot do both: if a release reports a vendor failure, the cluster does not pass its result to other callers.
+/// Reports the call's failure, and then releases the permit in a separate request that publishes
+/// `unknown_marker`. One request cannot do both: if a release reports a vendor failure, the cluster does not
+/// pass its result to other callers.
 ///
-/// If the vendor has not performed the call, nothing is published, so that the next caller can make it. The cluster's verdict on
-/// the report says whether that is so. Without a verdict, a 4xx response counts as not performed.
+/// If the vendor has not performed the call, nothing is published, so that the next caller can make it. The
+/// cluster's verdict on the report says whether that is so. Without a verdict, a 4xx response counts as not
+/// performed.
 async fn report_then_release(
     mut release: Release,
     report: Option<Report>,
@@ -220,7 +231,8 @@ async fn report_then_release(
         Some(verdict) => verdict.performed() != Performed::No,
         None => !is_4xx,
     };
-    // Release as `ClientError` and without the vendor's response, so that the cluster does not discard the result.
+    // Release as `ClientError` and without the vendor's response, so that the cluster does not discard the
+    // result.
     if may_be_performed {
         release = with_shared_result(release, unknown_marker).without_answer().outcome(Outcome::ClientError);
     }
@@ -231,8 +243,8 @@ async fn report_then_release(
     }
 }
 
-/// Whether the vendor's response might be a rate limit refusal. The status alone cannot rule that out: Shopify refuses calls with
-/// a 200, and Salesforce with a 403.
+/// Whether the vendor's response might be a rate limit refusal. The status alone cannot rule that out:
+/// Shopify refuses calls with a 200, and Salesforce with a 403.
 fn may_be_refused(observation: &Observation) -> bool {
     matches!(observation, Observation::Answered(answer) if !answer.is_plain_success())
 }
@@ -240,9 +252,11 @@ fn may_be_refused(observation: &Observation) -> bool {
 /// Sends the release, and returns the cluster's reply. `report` carries the same feedback
 /// without releasing anything, and is sent as a fallback in two cases:
 ///
-/// * The call took so long that the cluster has forgotten the permit. Only a report can then tell it that the vendor hangs.
-/// * The response to the release was lost, and the vendor may have refused the call (`needs_reply`). The report fetches the
-///   lost reply. The server recognises the permit id, so it does not count the failure twice.
+/// * The call took so long that the cluster has forgotten the permit. Only a report can then tell it that the
+///   vendor hangs.
+/// * The response to the release was lost, and the vendor may have refused the call (`needs_reply`). The
+///   report fetches the lost reply. The server recognises the permit id, so it does not count the failure
+///   twice.
 async fn release_or_report(
     release: Release,
     report: Option<Report>,

@@ -14,13 +14,14 @@ const KEEP_FOR: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::fr
 const RESULT_BYTES_MAX: usize = 16 << 10;
 
 impl Limiter {
-    /// Makes a call once for all callers with the same coalesce key. The first caller runs it like [`call`](Limiter::call), and
-    /// other callers wait for that result. The result is cached for `keep_for` (5 s to 30 days). If the call fails, the next
-    /// caller makes it. See [`Acquire::coalesce`](crate::Acquire::coalesce) for how to choose the key.
+    /// Makes a call once for all callers with the same coalesce key. The first caller runs it like
+    /// [`call`](Limiter::call), and other callers wait for that result. The result is cached for `keep_for`
+    /// (5 s to 30 days). If the call fails, the next caller makes it. See
+    /// [`Acquire::coalesce`](crate::Acquire::coalesce) for how to choose the key.
     ///
-    /// `work` returns the vendor's answer and the result's bytes. The result is shared if the status is 404, 410 or below 400,
-    /// and if it has at most 16 KiB. Return any other response as an error, which only this caller receives. A refusal because of
-    /// a rate limit is never shared, whatever its status.
+    /// `work` returns the vendor's answer and the result's bytes. The result is shared if the status is 404,
+    /// 410 or below 400, and if it has at most 16 KiB. Return any other response as an error, which only this
+    /// caller receives. A refusal because of a rate limit is never shared, whatever its status.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -41,13 +42,14 @@ impl Limiter {
     /// # }
     /// ```
     ///
-    /// With [`idempotent(false)`](Limiter::idempotent), no caller repeats a call that may have been executed. If the call is
-    /// interrupted, gets no response, or has a result that cannot be shared, other callers get [`CallError::MadeBefore`] for the
-    /// duration of `keep_for`. The exception is a process that exits during the call: the next caller then repeats the call when
-    /// the lease ends.
+    /// With [`idempotent(false)`](Limiter::idempotent), no caller repeats a call that may have been executed.
+    /// If the call is interrupted, gets no response, or has a result that cannot be shared, other callers get
+    /// [`CallError::MadeBefore`] for the duration of `keep_for`. The exception is a process that exits during
+    /// the call: the next caller then repeats the call when the lease ends.
     ///
     /// # Errors
-    /// The same errors as [`call`](Limiter::call). If `keep_for` is out of range, the [`CallError`] contains [`Error::Invalid`].
+    /// The same errors as [`call`](Limiter::call). If `keep_for` is out of range, the [`CallError`] contains
+    /// [`Error::Invalid`].
     pub async fn share<E, F>(
         &self,
         request: Coalesce,

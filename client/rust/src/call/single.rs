@@ -1,4 +1,5 @@
-//! Ordinary vendor calls, whose result goes only to their own caller. For calls that share a result, see `share.rs`.
+//! Ordinary vendor calls, whose result goes only to their own caller. For calls that share a result, see
+//! `share.rs`.
 
 use std::sync::Arc;
 
@@ -13,16 +14,16 @@ use crate::{error::Error, permit::Permit};
 
 impl Limiter {
     /// Makes a call under a permit. Pass a resource name, or a request from
-    /// [`Client::acquire`](crate::Client::acquire). `work` runs once for each try and receives the permit. Use the
-    /// credential that [`Permit::key`] names, and do not keep the permit after the call.
+    /// [`Client::acquire`](crate::Client::acquire). `work` runs once for each try and receives the permit.
+    /// Use the credential that [`Permit::key`] names, and do not keep the permit after the call.
     ///
-    /// Returns the last value of `work`, even for a response such as 404. If the vendor still refuses the call because
-    /// of a limit after all tries, returns an error.
+    /// Returns the last value of `work`, even for a response such as 404. If the vendor still refuses the
+    /// call because of a limit after all tries, returns an error.
     ///
     /// # Errors
-    /// [`CallError`]. A refusal because of a rate limit is [`CallError::Limited`], whatever its status, or [`CallError::Failed`]
-    /// if `work` returned it as an error. If the request has its own id, the error contains [`Error::Invalid`], because each try
-    /// needs a new id.
+    /// [`CallError`]. A refusal because of a rate limit is [`CallError::Limited`], whatever its status, or
+    /// [`CallError::Failed`] if `work` returned it as an error. If the request has its own id, the error
+    /// contains [`Error::Invalid`], because each try needs a new id.
     pub async fn call<T, E, F>(
         &self,
         request: impl IntoAcquire,
@@ -36,8 +37,8 @@ impl Limiter {
         self.run_unshared(request, work).await?.into_result()
     }
 
-    /// Like `call`, but returns a rate limit refusal as an ordinary response. The reqwest middleware uses it, because it must
-    /// pass on every response of the vendor.
+    /// Like `call`, but returns a rate limit refusal as an ordinary response. The reqwest middleware uses it,
+    /// because it must pass on every response of the vendor.
     #[cfg(feature = "reqwest")]
     pub(crate) async fn call_returning_refusals<T, E, F>(
         &self,
@@ -63,7 +64,8 @@ impl Limiter {
         E: Observe,
         F: Future<Output = Result<T, E>>,
     {
-        // Boxing keeps the caller's future small and cheap to move, which matters when thousands of calls wait.
+        // Boxing keeps the caller's future small and cheap to move, which matters when thousands of calls
+        // wait.
         match Box::pin(self.run(request.into_acquire(&self.client), None, work)).await? {
             CallOutput::Returned(returned) => Ok(returned),
             CallOutput::Shared(_) => {

@@ -1,11 +1,12 @@
-//! The retry loop of a vendor call. Each try waits for a permit, calls the vendor, and reports the outcome to the cluster. The
-//! cluster's reply and the retry policy then decide whether another try follows.
+//! The retry loop of a vendor call. Each try waits for a permit, calls the vendor, and reports the outcome to
+//! the cluster. The cluster's reply and the retry policy then decide whether another try follows.
 //!
 //! This is the outermost of five loops. Each inner loop hides one kind of failure from the loop around it:
 //!
 //! 1. `Limiter::run`, here, repeats the vendor call, as [`Retries`](super::Retries) allows.
 //! 2. `patience.rs` asks again after a denial or an outage, within [`Limiter::patience`].
-//! 3. `acquire/obtain.rs` replaces a permit that expired unused. `acquire/requeue.rs` continues a wait of more than an hour.
+//! 3. `acquire/obtain.rs` replaces a permit that expired unused. `acquire/requeue.rs` continues a wait of
+//!    more than an hour.
 //! 4. `acquire/decide.rs` continues a wait after each long poll over HTTP/1.1.
 //! 5. `transport/attempt.rs` sends a request to the next node after a failure, with the same request id.
 
@@ -57,7 +58,8 @@ struct Refusal {
 }
 
 impl<T> CallValue<T> {
-    /// Returns the value, or `CallError::Limited` if the vendor refused the call. A refusal may have a success status.
+    /// Returns the value, or `CallError::Limited` if the vendor refused the call. A refusal may have a
+    /// success status.
     pub(super) fn into_result<E>(self) -> Result<T, CallError<E>> {
         match self.refusal {
             None => Ok(self.value),
@@ -109,11 +111,13 @@ impl Limiter {
             let result_to_share =
                 sharing.as_ref().and_then(|sharing| sharing.result(try_result.value(), &observation));
 
-            // The retry delay counts from the vendor's response, however long the report to the cluster takes.
+            // The retry delay counts from the vendor's response, however long the report to the cluster
+            // takes.
             let ended_at = Instant::now();
             let retry_after = observation.retry_after();
             let keeps_slots = keeps_slots_if_unanswered && observation.may_be_in_flight();
-            // Put the call's id into later permit requests, if the cluster supports that, so that it recognises them as retries.
+            // Put the call's id into later permit requests, if the cluster supports that, so that it
+            // recognises them as retries.
             if permit.takes_named_retries() {
                 request = request.call_id(call_id);
             }
@@ -165,8 +169,9 @@ impl Limiter {
         call_id: &str,
         sharing: Option<&ResultSharing<T>>,
     ) {
-        // Do not keep the slots of a shared call on a cluster before 0.5.0. Such a cluster can keep slots only by keeping the
-        // whole permit, which would block the other callers with the same coalesce key until the lease ends.
+        // Do not keep the slots of a shared call on a cluster before 0.5.0. Such a cluster can keep slots
+        // only by keeping the whole permit, which would block the other callers with the same coalesce key
+        // until the lease ends.
         let can_keep_slots = !request.has_coalesce_key() || permit.can_be_unanswered();
         if self.unanswered == Unanswered::KeepsSlot && can_keep_slots {
             permit.keep_slots_if_dropped(call_id.to_owned());
@@ -176,8 +181,8 @@ impl Limiter {
         }
     }
 
-    /// Tells the cluster how a try has ended, and releases its permit unless the response's body holds the slots. Returns the
-    /// cluster's interpretation of the vendor's response.
+    /// Tells the cluster how a try has ended, and releases its permit unless the response's body holds the
+    /// slots. Returns the cluster's interpretation of the vendor's response.
     pub(super) async fn finish_try<T: Observe, E: Observe>(
         &self,
         request: &AcquirePermitRequest,
@@ -209,7 +214,8 @@ impl Limiter {
         }
     }
 
-    /// Resolves when the limiter is stopped. Never resolves if it has no stop signal, or if the signal's sender is gone.
+    /// Resolves when the limiter is stopped. Never resolves if it has no stop signal, or if the signal's
+    /// sender is gone.
     async fn wait_until_stopped(&self) {
         let is_stopped = match self.stopped.clone() {
             Some(mut signal) => signal.wait_for(|stopped| *stopped).await.is_ok(),
@@ -231,7 +237,8 @@ impl Limiter {
     {
         let calling = async { work(permit.clone()).await };
         tokio::select! {
-            // A finished call takes precedence over a timeout or a lost lease that is noticed at the same time.
+            // A finished call takes precedence over a timeout or a lost lease that is noticed at the same
+            // time.
             biased;
             result = calling => TryResult::Returned(result),
             () = permit.lost() => TryResult::LeaseLost,
@@ -242,7 +249,8 @@ impl Limiter {
         }
     }
 
-    /// Applies the retry policy. If redirects are not followed, a failed connection proves that the vendor never saw the call.
+    /// Applies the retry policy. If redirects are not followed, a failed connection proves that the vendor
+    /// never saw the call.
     fn decide_retry(&self, mut facts: TryFacts<'_>, tries: u32) -> RetryDecision {
         if matches!(facts.observation, Observation::NoConnection) && !self.follows_redirects {
             facts.observation = &Observation::Unreached;

@@ -1,4 +1,5 @@
-//! The result of one try of a vendor call, from which the retry loop derives its report to the cluster and the call's result.
+//! The result of one try of a vendor call, from which the retry loop derives its report to the cluster and
+//! the call's result.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,8 +36,9 @@ impl<T, E> TryResult<T, E> {
 }
 
 impl<T: Observe, E: Observe> TryResult<T, E> {
-    /// Describes how the try ended: the `Outcome` is reported to the cluster, and the `Observation` decides whether to retry. A
-    /// try that was stopped because its lease was lost does not count as a vendor failure.
+    /// Describes how the try ended: the `Outcome` is reported to the cluster, and the `Observation` decides
+    /// whether to retry. A try that was stopped because its lease was lost does not count as a vendor
+    /// failure.
     pub(super) fn classify(&self, permit: &Permit) -> (Outcome, Observation) {
         match self {
             TryResult::Returned(result) => {
@@ -48,9 +50,10 @@ impl<T: Observe, E: Observe> TryResult<T, E> {
         }
     }
 
-    /// Lets the call's return value keep the permit's slots, as a response does while its body is still streaming. Returns `true` if
-    /// the value has kept the slots, and `false` if the caller must release the permit now. A call that shares its result with other
-    /// callers never keeps slots, because that result is already complete.
+    /// Lets the call's return value keep the permit's slots, as a response does while its body is still
+    /// streaming. Returns `true` if the value has kept the slots, and `false` if the caller must release the
+    /// permit now. A call that shares its result with other callers never keeps slots, because that result is
+    /// already complete.
     pub(super) fn pass_slots_to_response(
         &mut self,
         permit: &Arc<Permit>,

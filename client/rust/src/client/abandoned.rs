@@ -1,4 +1,5 @@
-//! Tracks permit requests that were abandoned before their response arrived. The cluster may still have granted them.
+//! Tracks permit requests that were abandoned before their response arrived. The cluster may still have
+//! granted them.
 
 use std::{collections::VecDeque, mem};
 
@@ -8,11 +9,12 @@ use tollgate_proto::v1::AcquirePermitRequest;
 
 use crate::clock::Expiry;
 
-/// The maximum number of abandoned permit requests that the client tracks. If an untracked request was granted, its permit is not
-/// released and expires with its lease.
+/// The maximum number of abandoned permit requests that the client tracks. If an untracked request was
+/// granted, its permit is not released and expires with its lease.
 const PENDING_MAX: usize = 100_000;
 
-/// A batch takes no more requests once it has this many bytes. This keeps it far below the API's limit of 1 MiB.
+/// A batch takes no more requests once it has this many bytes. This keeps it far below the API's limit of 1
+/// MiB.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A permit request that was abandoned before its response arrived.
@@ -36,8 +38,9 @@ struct Pending {
 }
 
 impl AbandonedRequests {
-    /// Queues an abandoned request to be resent. Returns `true` if no task is resending the queued requests yet, in which case
-    /// the caller must start that task. With a single task, requests that are abandoned together are resent in one batch.
+    /// Queues an abandoned request to be resent. Returns `true` if no task is resending the queued requests
+    /// yet, in which case the caller must start that task. With a single task, requests that are abandoned
+    /// together are resent in one batch.
     pub(crate) fn push(&self, request: AbandonedRequest) -> bool {
         let mut pending = self.0.lock();
         if pending.requests.len() == PENDING_MAX {
@@ -48,8 +51,9 @@ impl AbandonedRequests {
         !had_task
     }
 
-    /// Returns up to `max` abandoned requests to resend in one message. A request with a coalesce key gets a message to itself.
-    /// If the result is empty, the resending task must exit, and the next `push` asks for a new task.
+    /// Returns up to `max` abandoned requests to resend in one message. A request with a coalesce key gets a
+    /// message to itself. If the result is empty, the resending task must exit, and the next `push` asks for
+    /// a new task.
     ///
     /// The requests stay at the front of the queue until `finish_batch` removes them.
     pub(crate) fn next_batch(&self, max: usize) -> Vec<AbandonedRequest> {
@@ -75,7 +79,8 @@ impl AbandonedRequests {
         batch
     }
 
-    /// Removes a batch of resent requests from the queue, and requeues those that the cluster could not decide.
+    /// Removes a batch of resent requests from the queue, and requeues those that the cluster could not
+    /// decide.
     pub(crate) fn finish_batch(&self, batch: &[AbandonedRequest], undecided: Vec<AbandonedRequest>) {
         let requests = &mut self.0.lock().requests;
         requests.drain(..batch.len());

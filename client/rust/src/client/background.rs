@@ -1,9 +1,10 @@
-//! A client's background jobs: releasing dropped permits and permits that were granted to abandoned requests, and sending
-//! reports.
+//! A client's background jobs: releasing dropped permits and permits that were granted to abandoned requests,
+//! and sending reports.
 //!
-//! Jobs normally run on the client's own thread, so nothing would keep the program from exiting before they finish. Two
-//! mechanisms prevent that. `Client::close` waits until every `JobGuard` is dropped. For programs that never call it, an
-//! `ExitGuard` puts a `ShutdownWait` on the program's runtime, which delays that runtime's shutdown briefly.
+//! Jobs normally run on the client's own thread, so nothing would keep the program from exiting before they
+//! finish. Two mechanisms prevent that. `Client::close` waits until every `JobGuard` is dropped. For programs
+//! that never call it, an `ExitGuard` puts a `ShutdownWait` on the program's runtime, which delays that
+//! runtime's shutdown briefly.
 
 use std::{
     future::pending,
@@ -25,14 +26,16 @@ use tokio::{
 
 use super::unreported_work::UnreportedWork;
 
-/// How long the shutdown of the program's runtime waits for an unfinished job. A healthy cluster responds far sooner.
+/// How long the shutdown of the program's runtime waits for an unfinished job. A healthy cluster responds far
+/// sooner.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// How often a runtime that is shutting down checks whether a job has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The maximum number of background jobs, such as releases, that keep retrying when the cluster is down for longer than a
-/// failover takes. This bounds memory. Further jobs give up, and their permits expire with their leases.
+/// The maximum number of background jobs, such as releases, that keep retrying when the cluster is down for
+/// longer than a failover takes. This bounds memory. Further jobs give up, and their permits expire with
+/// their leases.
 const OUTAGE_JOBS_MAX: usize = 10_000;
 
 /// The background jobs that all clones of a client share.
@@ -46,15 +49,17 @@ struct BackgroundState {
     open_jobs: watch::Sender<isize>,
     /// Limits how many background jobs, such as releases, keep retrying during a long outage of the cluster.
     outage_jobs: Semaphore,
-    /// Set when a job took longer than [`SHUTDOWN_WAIT`], which suggests that the cluster is down. Shutdown then stops waiting for
-    /// jobs, so that a thousand pending releases do not each add their own delay.
+    /// Set when a job took longer than [`SHUTDOWN_WAIT`], which suggests that the cluster is down. Shutdown
+    /// then stops waiting for jobs, so that a thousand pending releases do not each add their own delay.
     cluster_seems_down: AtomicBool,
     /// Lets `spawn_detached` reuse the latest [`ShutdownWait`].
     latest_wait: Mutex<Option<SharedWait>>,
     unreported_work: UnreportedWork,
-    /// The permits to release when the client is closed. The list may still contain permits that were recently dropped.
+    /// The permits to release when the client is closed. The list may still contain permits that were
+    /// recently dropped.
     closables: Mutex<Vec<Weak<dyn Closable>>>,
-    /// Each close increments this count, which wakes the futures of `closing`. A client can be closed more than once.
+    /// Each close increments this count, which wakes the futures of `closing`. A client can be closed more
+    /// than once.
     close_count: watch::Sender<u64>,
 }
 
@@ -91,15 +96,16 @@ impl Default for Background {
 }
 
 impl Background {
-    /// Spawns a background job, such as a release, on `runtime`. The job runs even if no caller waits for it. If the caller's
-    /// tokio runtime shuts down first, the program is probably exiting, so that shutdown is blocked briefly to let the job
-    /// finish.
+    /// Spawns a background job, such as a release, on `runtime`. The job runs even if no caller waits for it.
+    /// If the caller's tokio runtime shuts down first, the program is probably exiting, so that shutdown is
+    /// blocked briefly to let the job finish.
     pub(crate) fn spawn_detached<T: Send + 'static>(
         &self,
         runtime: &Handle,
         job: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        // Overlapping jobs from one runtime share a `ShutdownWait`, which saves a task and a wake-up of that runtime for each job.
+        // Overlapping jobs from one runtime share a `ShutdownWait`, which saves a task and a wake-up of that
+        // runtime for each job.
         let caller_runtime = Handle::try_current().ok().map(|handle| handle.id());
         if let Some(end_sender) = self.join_latest_wait(caller_runtime) {
             return self.spawn_counted(runtime, job, end_sender);
@@ -117,14 +123,16 @@ impl Background {
         task
     }
 
-    /// Returns the sender that keeps the latest [`ShutdownWait`] alive, unless that wait has ended or is on another runtime.
+    /// Returns the sender that keeps the latest [`ShutdownWait`] alive, unless that wait has ended or is on
+    /// another runtime.
     fn join_latest_wait(&self, caller_runtime: Option<runtime::Id>) -> Option<Arc<oneshot::Sender<()>>> {
         let latest = self.state.latest_wait.lock().clone()?;
         if Some(latest.caller_runtime) == caller_runtime { latest.end_sender.upgrade() } else { None }
     }
 
-    /// Like [`spawn_detached`](Background::spawn_detached), for a caller that waits for the job. The caller keeps the guard while it waits, and
-    /// disarms it if the job succeeds. So a `ShutdownWait` is needed only if the job fails or the caller stops waiting.
+    /// Like [`spawn_detached`](Background::spawn_detached), for a caller that waits for the job. The caller
+    /// keeps the guard while it waits, and disarms it if the job succeeds. So a `ShutdownWait` is needed only
+    /// if the job fails or the caller stops waiting.
     pub(crate) fn spawn_awaited<T: Send + 'static>(
         &self,
         runtime: &Handle,
@@ -134,7 +142,8 @@ impl Background {
         (self.spawn_counted(runtime, job, end_sender), exit_guard)
     }
 
-    /// Returns the sender that a job on `runtime` drops when it has finished, and the guard that waits for that at exit.
+    /// Returns the sender that a job on `runtime` drops when it has finished, and the guard that waits for
+    /// that at exit.
     fn new_exit_guard(&self, runtime: &Handle) -> (oneshot::Sender<()>, ExitGuard) {
         let (end_sender, end_receiver) = oneshot::channel();
         let watched = match Handle::try_current() {
@@ -147,7 +156,8 @@ impl Background {
         (end_sender, ExitGuard(watched))
     }
 
-    /// Spawns `job` and counts it as unfinished. When the job ends, `end_sender` is dropped, which signals its `ShutdownWait`.
+    /// Spawns `job` and counts it as unfinished. When the job ends, `end_sender` is dropped, which signals
+    /// its `ShutdownWait`.
     fn spawn_counted<T: Send + 'static>(
         &self,
         runtime: &Handle,
@@ -173,7 +183,8 @@ impl Background {
         JobGuard(self.clone())
     }
 
-    /// Changes the number of unfinished jobs. Notifies only at zero, because a notification takes several locks.
+    /// Changes the number of unfinished jobs. Notifies only at zero, because a notification takes several
+    /// locks.
     fn add_open_jobs(&self, change: isize) {
         self.state.open_jobs.send_if_modified(|open| {
             *open += change;
@@ -181,7 +192,8 @@ impl Background {
         });
     }
 
-    /// Reserves capacity for a job that keeps retrying during a long outage. `None` if there are too many such jobs.
+    /// Reserves capacity for a job that keeps retrying during a long outage. `None` if there are too many
+    /// such jobs.
     pub(crate) fn reserve_outage_job(&self) -> Option<SemaphorePermit<'_>> {
         self.state.outage_jobs.try_acquire().ok()
     }
@@ -193,8 +205,8 @@ impl Background {
     /// Registers an object to be closed with the client, unless it is dropped first.
     pub(crate) fn close_with_client(&self, closable: Weak<dyn Closable>) {
         let mut closables = self.state.closables.lock();
-        // Remove the entries of dropped objects only when the vector is full. Then reserve at least twice the remaining length,
-        // so that this scan is rare and its amortised cost is constant.
+        // Remove the entries of dropped objects only when the vector is full. Then reserve at least twice the
+        // remaining length, so that this scan is rare and its amortised cost is constant.
         if closables.len() == closables.capacity() {
             closables.retain(|closable| closable.strong_count() > 0);
             let alive = closables.len();
@@ -205,7 +217,8 @@ impl Background {
 
     /// The ids of up to `max` permits with a lease that the client holds.
     pub(crate) fn held_permits(&self, max: usize) -> Vec<String> {
-        // Copy the list, so that the lock is not held below. Dropping the last reference to a permit there starts its release.
+        // Copy the list, so that the lock is not held below. Dropping the last reference to a permit there
+        // starts its release.
         let closables = self.state.closables.lock().clone();
         closables.iter().filter_map(|closable| closable.upgrade()?.held_permit()).take(max).collect()
     }
@@ -226,7 +239,8 @@ impl Background {
         }
     }
 
-    /// Releases the registered permits, ends waiting requests, and sends the pending counts of failed tasks and batch records.
+    /// Releases the registered permits, ends waiting requests, and sends the pending counts of failed tasks
+    /// and batch records.
     pub(crate) fn close(&self) {
         self.state.close_count.send_modify(|close_count| *close_count += 1);
         let closables = mem::take(&mut *self.state.closables.lock());
@@ -238,7 +252,8 @@ impl Background {
 
     /// Waits until all jobs have finished.
     pub(crate) async fn wait_until_idle(&self) {
-        // `wait_for` fails only if the channel's sender is dropped. That cannot happen, because `self` owns the sender.
+        // `wait_for` fails only if the channel's sender is dropped. That cannot happen, because `self` owns
+        // the sender.
         let _ = self.state.open_jobs.subscribe().wait_for(|open| *open == 0).await;
     }
 }
@@ -281,8 +296,9 @@ impl Drop for ExitGuard {
     }
 }
 
-/// A guard that gives a background job time to finish when the program exits. It lives in a task on the program's tokio runtime.
-/// If that runtime shuts down before the job has finished, the guard is dropped, and its `drop` blocks briefly.
+/// A guard that gives a background job time to finish when the program exits. It lives in a task on the
+/// program's tokio runtime. If that runtime shuts down before the job has finished, the guard is dropped, and
+/// its `drop` blocks briefly.
 struct ShutdownWait {
     state: Arc<BackgroundState>,
     end_receiver: oneshot::Receiver<()>,

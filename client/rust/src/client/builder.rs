@@ -42,8 +42,8 @@ impl Client {
         ClientBuilder::new(nodes)
     }
 
-    /// Creates a client for the nodes in [`NODES_VARIABLE`], or else [`NODES_DEFAULT`]. It takes its token from the
-    /// environment ([`ClientBuilder::from_env`]).
+    /// Creates a client for the nodes in [`NODES_VARIABLE`], or else [`NODES_DEFAULT`]. It takes its token
+    /// from the environment ([`ClientBuilder::from_env`]).
     ///
     /// # Errors
     /// The same errors as [`Client::connect`].
@@ -85,8 +85,8 @@ impl ClientBuilder {
         Ok(self)
     }
 
-    /// Sets the authorities (PEM) of the nodes' certificates. The default is the system's. Once you set them, the
-    /// client uses TLS for every address without `http://`.
+    /// Sets the authorities (PEM) of the nodes' certificates. The default is the system's. Once you set them,
+    /// the client uses TLS for every address without `http://`.
     pub fn authorities(mut self, pem: impl Into<Vec<u8>>) -> ClientBuilder {
         self.security.authorities = Some(pem.into());
         self

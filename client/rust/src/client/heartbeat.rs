@@ -1,6 +1,7 @@
 //! Tells the leader once a second that this worker is alive, while it has open requests or holds leases.
 //!
-//! If the heartbeats stop, the leader frees the slots of this worker's vendor calls without waiting for their leases to end.
+//! If the heartbeats stop, the leader frees the slots of this worker's vendor calls without waiting for their
+//! leases to end.
 
 use std::{
     sync::{
@@ -22,8 +23,8 @@ use crate::transport::{nodes::Node, traffic_class::TrafficClass};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The timeout of one heartbeat, after which the client switches to another node. It ends just before the second next
-/// heartbeat, which then arrives well within the 5 s of silence that the leader allows.
+/// The timeout of one heartbeat, after which the client switches to another node. It ends just before the
+/// second next heartbeat, which then arrives well within the 5 s of silence that the leader allows.
 const TIMEOUT: Duration = Duration::from_millis(1_900);
 
 /// The most permits that a heartbeat may name.
@@ -36,8 +37,8 @@ pub(super) struct Heartbeats {
 }
 
 impl Client {
-    /// Starts the heartbeat task, unless it is running. Register the request with `Background::track_job` first, because the task
-    /// exits when it finds no open jobs and no held permits.
+    /// Starts the heartbeat task, unless it is running. Register the request with `Background::track_job`
+    /// first, because the task exits when it finds no open jobs and no held permits.
     pub(crate) fn start_heartbeats(&self) {
         let was_running = self.shared.heartbeats.is_running.swap(true, Ordering::SeqCst);
         if !was_running {
@@ -58,7 +59,8 @@ async fn send_while_busy(client: Weak<ClientState>) {
         due = Instant::now() + INTERVAL;
         let Some(client) = client.upgrade() else { return };
 
-        // Clear the flag first, so that a request that begins now either starts another task or is seen below.
+        // Clear the flag first, so that a request that begins now either starts another task or is seen
+        // below.
         client.heartbeats.is_running.store(false, Ordering::SeqCst);
         let has_open_jobs = client.background.has_open_jobs();
         let permit_ids = client.background.held_permits(PERMITS_MAX);
@@ -82,8 +84,8 @@ async fn send_while_busy(client: Weak<ClientState>) {
     }
 }
 
-/// Sends one heartbeat. Returns whether to keep using this node: it has accepted the heartbeat, or the cluster is too old for
-/// heartbeats, so that its other nodes would reject them too.
+/// Sends one heartbeat. Returns whether to keep using this node: it has accepted the heartbeat, or the
+/// cluster is too old for heartbeats, so that its other nodes would reject them too.
 async fn send(node: &Node, heartbeat: HeartbeatRequest) -> bool {
     let mut request = Request::new(heartbeat);
     node.add_credentials(&mut request);

@@ -1,12 +1,13 @@
-//! Queues permit requests in this process when enough requests of the same kind (same resource, operation, consumer and so on)
-//! are already waiting at the cluster.
+//! Queues permit requests in this process when enough requests of the same kind (same resource, operation,
+//! consumer and so on) are already waiting at the cluster.
 //!
-//! By default, a resource's queue takes 5,000 requests per consumer, and a node takes 15,360 per connection. The cluster rejects
-//! further requests, which would then poll, get in by chance, and crowd out requests for other resources. The cluster serves
-//! requests of one kind in order anyway, so only the oldest need to wait there.
+//! By default, a resource's queue takes 5,000 requests per consumer, and a node takes 15,360 per connection.
+//! The cluster rejects further requests, which would then poll, get in by chance, and crowd out requests for
+//! other resources. The cluster serves requests of one kind in order anyway, so only the oldest need to wait
+//! there.
 //!
-//! A request does not report its time in the local queue as `waited_for`, by which the cluster orders its queue. If it did, it
-//! would overtake earlier requests that took longer to reach the cluster.
+//! A request does not report its time in the local queue as `waited_for`, by which the cluster orders its
+//! queue. If it did, it would overtake earlier requests that took longer to reach the cluster.
 
 use std::time::Duration;
 
@@ -19,14 +20,15 @@ use crate::{
     request_kind::kind,
 };
 
-/// The maximum number of permit requests of one kind (same resource, operation, consumer and so on) that wait at the cluster.
-/// Further requests wait in this process.
+/// The maximum number of permit requests of one kind (same resource, operation, consumer and so on) that wait
+/// at the cluster. Further requests wait in this process.
 const QUEUED_AT_CLUSTER_MAX: usize = 1_000;
 
 /// A client's in-process queues, one for each kind of permit request.
 pub(crate) struct LocalQueues(KeyedSemaphore);
 
-/// Lets a permit request leave its in-process queue and go to the cluster. Dropping it admits the next request from that queue.
+/// Lets a permit request leave its in-process queue and go to the cluster. Dropping it admits the next
+/// request from that queue.
 pub(crate) struct Admission<'a> {
     _ticket: Ticket<'a>,
     /// How long the call waited in the local queue.
@@ -40,8 +42,9 @@ impl Default for LocalQueues {
 }
 
 impl LocalQueues {
-    /// Waits in the in-process queue until the permit request may be sent to the cluster, for at most the duration `wait`. After
-    /// that time, the request is sent anyway: it has no waiting time left, so it takes no room in the cluster's queue.
+    /// Waits in the in-process queue until the permit request may be sent to the cluster, for at most the
+    /// duration `wait`. After that time, the request is sent anyway: it has no waiting time left, so it takes
+    /// no room in the cluster's queue.
     pub(crate) async fn enter(&self, request: &AcquirePermitRequest, wait: Duration) -> Admission<'_> {
         let mut ticket = self.0.join(kind(request));
         let mut waited = Duration::ZERO;

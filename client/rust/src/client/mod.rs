@@ -49,16 +49,19 @@ const FAST_RETRIES_FOR: Duration = Duration::from_secs(5);
 /// The future that a request builder turns into when it is awaited.
 pub(crate) type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
-/// A client of one cluster. Cheap to clone; all clones share their connections, whatever runtime they are used in.
+/// A client of one cluster. Cheap to clone; all clones share their connections, whatever runtime they are
+/// used in.
 ///
-/// Connections, renewals and releases run on a thread of their own, so a program that computes or blocks keeps its slots.
+/// Connections, renewals and releases run on a thread of their own, so a program that computes or blocks
+/// keeps its slots.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<ClientState>,
     deadline: Duration,
 }
 
-/// The state that all clones share. It is one allocation, because each permit clones the client several times.
+/// The state that all clones share. It is one allocation, because each permit clones the client several
+/// times.
 struct ClientState {
     nodes: Arc<Nodes>,
     runtimes: Runtimes,
@@ -74,8 +77,9 @@ struct ClientState {
 }
 
 impl Client {
-    /// Creates a client for the cluster with these nodes, each `host:port`, or `https://host:port` for TLS. A subset of the nodes
-    /// is enough, but listing more lets the client survive more failures. It connects on first use.
+    /// Creates a client for the cluster with these nodes, each `host:port`, or `https://host:port` for TLS. A
+    /// subset of the nodes is enough, but listing more lets the client survive more failures. It connects on
+    /// first use.
     ///
     /// # Errors
     /// [`Error::Invalid`] if there is no node, or if an address is invalid.
@@ -96,13 +100,15 @@ impl Client {
         Ok(Client::from_nodes(Nodes::new(nodes, security, &runtimes)?, runtimes))
     }
 
-    /// Creates a client that uses an existing channel, such as one over TLS, a Unix socket or an in-process transport. The client
-    /// never switches to another node. Its tasks run on the caller's current runtime, as the channel does.
+    /// Creates a client that uses an existing channel, such as one over TLS, a Unix socket or an in-process
+    /// transport. The client never switches to another node. Its tasks run on the caller's current runtime,
+    /// as the channel does.
     ///
-    /// If you have thousands of concurrent calls, give the channel the settings that [`connect`](Client::connect) uses:
-    /// `initial_connection_window_size(1 << 30)`, `http2_max_concurrent_reset_streams(16_384)` and
-    /// `http2_max_local_error_reset_streams(None)`. Otherwise the HTTP/2 library mistakes many small responses for a flood and
-    /// closes the connection, and the calls are retried on a new connection.
+    /// If you have thousands of concurrent calls, give the channel the settings that
+    /// [`connect`](Client::connect) uses: `initial_connection_window_size(1 << 30)`,
+    /// `http2_max_concurrent_reset_streams(16_384)` and `http2_max_local_error_reset_streams(None)`.
+    /// Otherwise the HTTP/2 library mistakes many small responses for a flood and closes the connection, and
+    /// the calls are retried on a new connection.
     pub fn over(channel: Channel) -> Client {
         let runtimes = Runtimes::of_caller();
         Client::from_nodes(Nodes::over(channel, &runtimes), runtimes)
@@ -130,14 +136,16 @@ impl Client {
         self
     }
 
-    /// Releases all slots that this client and its clones hold, releases permits that are granted to waiting requests, and sends
-    /// pending reports. Call it last, such as on SIGTERM: it ends all waits, and stops calls that hold slots. Those calls count as
-    /// [unanswered](crate::Unanswered). It waits up to 10 s for the cluster to confirm. After that, the client keeps retrying in the
-    /// background while the process runs.
+    /// Releases all slots that this client and its clones hold, releases permits that are granted to waiting
+    /// requests, and sends pending reports. Call it last, such as on SIGTERM: it ends all waits, and stops
+    /// calls that hold slots. Those calls count as [unanswered](crate::Unanswered). It waits up to 10 s for
+    /// the cluster to confirm. After that, the client keeps retrying in the background while the process
+    /// runs.
     ///
-    /// If you do not call it, a tokio runtime that shuts down waits up to one second for the release of dropped permits. If the
-    /// process exits in another way, such as by `std::process::exit`, the slots of its calls come back once the cluster misses its
-    /// heartbeats, and those of other permits when their leases end.
+    /// If you do not call it, a tokio runtime that shuts down waits up to one second for the release of
+    /// dropped permits. If the process exits in another way, such as by `std::process::exit`, the slots of
+    /// its calls come back once the cluster misses its heartbeats, and those of other permits when their
+    /// leases end.
     pub async fn close(&self) {
         self.shared.background.close();
         if timeout(CLOSE_TIMEOUT, self.shared.background.wait_until_idle()).await.is_err() {
@@ -147,9 +155,9 @@ impl Client {
         }
     }
 
-    /// Waits until the releases and reports that the client is sending in the background have reached the cluster, for at most 10 s.
-    /// The client stays usable. Call it before the program may be frozen, as at the end of an AWS Lambda invocation. Requests that
-    /// are waiting for a permit count as unfinished too.
+    /// Waits until the releases and reports that the client is sending in the background have reached the
+    /// cluster, for at most 10 s. The client stays usable. Call it before the program may be frozen, as at
+    /// the end of an AWS Lambda invocation. Requests that are waiting for a permit count as unfinished too.
     pub async fn flush(&self) {
         self.shared.background.unreported_work().flush();
         // After a timeout, the jobs continue in the background and log their own failures.
@@ -160,7 +168,8 @@ impl Client {
         &self.shared.runtimes
     }
 
-    /// Runs a task, whether or not a caller waits for it. [`Client::close`] waits for it, and an exiting program waits briefly.
+    /// Runs a task, whether or not a caller waits for it. [`Client::close`] waits for it, and an exiting
+    /// program waits briefly.
     pub(crate) fn in_background<T: Send + 'static>(
         &self,
         job: impl Future<Output = T> + Send + 'static,
@@ -216,8 +225,8 @@ impl Client {
         Ok(RpcResponse { message, requested_at, earlier_try_may_have_run })
     }
 
-    /// Starts the retry loop. This function is not generic, because the loop and its task would then be compiled
-    /// again for each method of the API, in each crate that calls it.
+    /// Starts the retry loop. This function is not generic, because the loop and its task would then be
+    /// compiled again for each method of the API, in each crate that calls it.
     fn spawn_call(
         &self,
         budget: RetryBudget,
@@ -228,9 +237,9 @@ impl Client {
         AbortOnDropHandle::new(self.shared.runtimes.control.spawn(retry_loop))
     }
 
-    /// Sends a request that no caller waits for, such as the release of a dropped permit. It retries at short intervals for as
-    /// long as a failover takes, then at long intervals until the time `end`. If too many requests already retry at long
-    /// intervals, it gives up, and the permit expires with its lease.
+    /// Sends a request that no caller waits for, such as the release of a dropped permit. It retries at short
+    /// intervals for as long as a failover takes, then at long intervals until the time `end`. If too many
+    /// requests already retry at long intervals, it gives up, and the permit expires with its lease.
     pub(crate) async fn call_in_background<T, F>(
         &self,
         end: Expiry,

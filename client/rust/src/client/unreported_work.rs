@@ -17,14 +17,15 @@ pub(crate) struct UnreportedWork {
 impl UnreportedWork {
     /// Wakes the reporting task, so that it reports immediately.
     pub(crate) fn flush(&self) {
-        // Notify only if there are unreported counts, because only then does a reporting task exist to receive the notification.
+        // Notify only if there are unreported counts, because only then does a reporting task exist to
+        // receive the notification.
         if !self.by_resource.lock().is_empty() {
             self.report_now.notify_one();
         }
     }
 
-    /// Adds counts of tasks and records to the totals of their resource. Returns `true` if nothing was waiting to be reported
-    /// before, in which case the caller must start the reporting task.
+    /// Adds counts of tasks and records to the totals of their resource. Returns `true` if nothing was
+    /// waiting to be reported before, in which case the caller must start the reporting task.
     pub(crate) fn add(&self, work: ReportWorkRequest) -> bool {
         let mut by_resource = self.by_resource.lock();
         let is_first = by_resource.is_empty();
@@ -36,8 +37,8 @@ impl UnreportedWork {
         is_first
     }
 
-    /// Waits for the duration `summed_for` or until a [flush](UnreportedWork::flush), then removes and returns the totals of all
-    /// resources.
+    /// Waits for the duration `summed_for` or until a [flush](UnreportedWork::flush), then removes and
+    /// returns the totals of all resources.
     pub(crate) async fn take_after(&self, summed_for: Duration) -> impl Iterator<Item = ReportWorkRequest> {
         let _ = timeout(summed_for, self.report_now.notified()).await;
         mem::take(&mut *self.by_resource.lock()).into_values()

@@ -18,9 +18,9 @@ use crate::{
     debug::debug,
 };
 
-/// A `tower` layer that runs each request as a [call](crate::Limiter::call): it acquires a permit, reports the response, and
-/// retries where that is safe. Put it outside of layers that apply to each try, such as a timeout, and inside of layers that
-/// apply to the whole request.
+/// A `tower` layer that runs each request as a [call](crate::Limiter::call): it acquires a permit, reports
+/// the response, and retries where that is safe. Put it outside of layers that apply to each try, such as a
+/// timeout, and inside of layers that apply to the whole request.
 ///
 /// ```
 /// use tollgate_client::{Answer, CallRules, Client, Limiter, PermitLayer};
@@ -36,13 +36,13 @@ use crate::{
 /// # }
 /// ```
 ///
-/// Some vendors report a rate limit only in the body: Salesforce with 403 and `REQUEST_LIMIT_EXCEEDED`, Google with 403, and
-/// Shopify with 200 and `THROTTLED`. The layer cannot read a generic body, so supply it with [`PermitLayer::reading`]. Otherwise
-/// such a refusal is treated as an ordinary response.
+/// Some vendors report a rate limit only in the body: Salesforce with 403 and `REQUEST_LIMIT_EXCEEDED`,
+/// Google with 403, and Shopify with 200 and `THROTTLED`. The layer cannot read a generic body, so supply it
+/// with [`PermitLayer::reading`]. Otherwise such a refusal is treated as an ordinary response.
 ///
-/// The service's errors are classified by their [`Observe`] implementation. Return [`Observation::Unreached`] if no connection
-/// could be made, so that the circuit breaker counts a vendor failure. In a boxed error, only a refused connection is recognised
-/// as unreached.
+/// The service's errors are classified by their [`Observe`] implementation. Return [`Observation::Unreached`]
+/// if no connection could be made, so that the circuit breaker counts a vendor failure. In a boxed error,
+/// only a refused connection is recognised as unreached.
 ///
 /// If you drop a call that holds slots, it [finishes in the background](crate::Limiter::call_to_end).
 ///
@@ -74,7 +74,8 @@ impl<Request: Clone> Repeatable for Request {
 }
 
 impl<Request, Response: 'static> PermitLayer<Request, Response> {
-    /// Creates a layer that requests permits as `rules` specifies, and classifies responses by their [`Observe`] implementation.
+    /// Creates a layer that requests permits as `rules` specifies, and classifies responses by their
+    /// [`Observe`] implementation.
     pub fn new(rules: CallRules<Request>) -> PermitLayer<Request, Response>
     where
         Request: Repeatable,
@@ -83,7 +84,8 @@ impl<Request, Response: 'static> PermitLayer<Request, Response> {
         PermitLayer::copying(rules, Request::again)
     }
 
-    /// Like [`new`](PermitLayer::new), for requests that are not `Clone`. If `copy` returns `None`, the request is not retried.
+    /// Like [`new`](PermitLayer::new), for requests that are not `Clone`. If `copy` returns `None`, the
+    /// request is not retried.
     ///
     /// ```
     /// # use tollgate_client::{CallRules, PermitLayer};
@@ -102,8 +104,8 @@ impl<Request, Response: 'static> PermitLayer<Request, Response> {
         PermitLayer { rules: Arc::new(rules), copy, reader }
     }
 
-    /// Creates a layer that uses `read` to turn each response into an [`Answer`]. Use it to report the body or the actual
-    /// [cost](Answer::cost).
+    /// Creates a layer that uses `read` to turn each response into an [`Answer`]. Use it to report the body
+    /// or the actual [cost](Answer::cost).
     ///
     /// ```
     /// # use tollgate_client::{Answer, CallRules, PermitLayer};
@@ -128,8 +130,8 @@ impl<Request, Response: 'static> PermitLayer<Request, Response> {
         PermitLayer { rules: Arc::new(rules), copy: Request::again, reader }
     }
 
-    /// Lets a response [hold](Observe::hold) its call's slots until its body has ended. A layer from [`PermitLayer::new`] already
-    /// does this.
+    /// Lets a response [hold](Observe::hold) its call's slots until its body has ended. A layer from
+    /// [`PermitLayer::new`] already does this.
     #[must_use]
     pub fn holding_slots(mut self) -> PermitLayer<Request, Response>
     where

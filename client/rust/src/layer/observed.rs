@@ -1,4 +1,5 @@
-//! Wraps the responses and errors of a `tower` service in types that implement [`Observe`], so that the retry loop can classify them.
+//! Wraps the responses and errors of a `tower` service in types that implement [`Observe`], so that the retry
+//! loop can classify them.
 
 use std::{any::Any, error::Error, sync::Arc};
 
@@ -42,9 +43,9 @@ impl<Response> Observe for ServiceResponse<Response> {
 
 /// An error of the inner service. An error of a concrete type classifies itself.
 ///
-/// A boxed error is normally classified with caution, because it may come from other work than the vendor call. But the inner
-/// service only calls the vendor. So if the outcome is in doubt, a refused connection counts as `Unreached`, and any other cause
-/// as `Unanswered`.
+/// A boxed error is normally classified with caution, because it may come from other work than the vendor
+/// call. But the inner service only calls the vendor. So if the outcome is in doubt, a refused connection
+/// counts as `Unreached`, and any other cause as `Unanswered`.
 pub(super) struct ServiceError<E>(pub(super) E);
 
 impl<E: Observe + 'static> Observe for ServiceError<E> {

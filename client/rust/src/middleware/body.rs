@@ -10,7 +10,8 @@ use http_body::{Frame, SizeHint};
 use reqwest::{Body, Response, ResponseBuilderExt};
 use reqwest_middleware::Error;
 
-/// Rebuilds the response with the bytes already read (`start`) in front of the rest of its body, as if nothing had been read.
+/// Rebuilds the response with the bytes already read (`start`) in front of the rest of its body, as if
+/// nothing had been read.
 pub(super) fn put_back(
     start: Vec<u8>,
     error: Option<reqwest::Error>,

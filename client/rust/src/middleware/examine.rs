@@ -1,4 +1,5 @@
-//! Reads from a vendor's response what the cluster needs to know, and leaves the response intact for the caller.
+//! Reads from a vendor's response what the cluster needs to know, and leaves the response intact for the
+//! caller.
 
 use http::StatusCode;
 use reqwest::{Request, Response, Url};
@@ -10,9 +11,9 @@ use crate::{
     permit::slot_guard::SlotGuard,
 };
 
-/// Builds the feedback for a vendor's response. For a 4xx, a 5xx or a status in `bodies_of`, this includes the start of the
-/// body, which is then put back for the caller to read. `written_url` is the URL of a write, such as a POST, and `None` for a
-/// read.
+/// Builds the feedback for a vendor's response. For a 4xx, a 5xx or a status in `bodies_of`, this includes
+/// the start of the body, which is then put back for the caller to read. `written_url` is the URL of a write,
+/// such as a POST, and `None` for a read.
 pub(super) async fn examine(
     bodies_of: &[StatusCode],
     written_url: Option<Url>,
@@ -20,7 +21,8 @@ pub(super) async fn examine(
 ) -> reqwest_middleware::Result<Examined> {
     let status = response.status();
     let mut answer = Answer::of(status, response.headers());
-    // Detect a redirected write. The vendor may have executed it, whatever the redirect's target has responded.
+    // Detect a redirected write. The vendor may have executed it, whatever the redirect's target has
+    // responded.
     answer.follows_write = written_url.is_some_and(|url| !is_same_target(&url, response.url()));
     let needs_body = status.is_client_error() || status.is_server_error() || bodies_of.contains(&status);
     if !needs_body {
@@ -34,8 +36,8 @@ pub(super) async fn examine(
         match response.chunk().await {
             Ok(Some(chunk)) => start.extend_from_slice(&chunk),
             Ok(None) => has_body_ended = true,
-            // The status, the headers and the body so far are still reported. The caller gets the error when it reads the
-            // body.
+            // The status, the headers and the body so far are still reported. The caller gets the error when
+            // it reads the body.
             Err(error) => {
                 read_error = Some(error);
                 has_body_ended = true;

@@ -1,7 +1,8 @@
 //! A middleware that runs reqwest's requests under permits.
 //!
-//! `handle` gives the limiter a function that makes one try: it sends a copy of the request, and `examine` builds the feedback for
-//! the cluster from the response. The client's [`Limiter`](crate::Limiter) acquires the permits and decides on retries.
+//! `handle` gives the limiter a function that makes one try: it sends a copy of the request, and `examine`
+//! builds the feedback for the cluster from the response. The client's [`Limiter`](crate::Limiter) acquires
+//! the permits and decides on retries.
 
 mod body;
 mod examine;
@@ -22,10 +23,11 @@ use crate::{
     permit::Permit,
 };
 
-/// A `reqwest-middleware` middleware that runs each request as a [call](crate::Limiter::call): it acquires a permit, reports the
-/// response, and retries where that is safe. A request with a streaming body is not retried. The middleware reads the start of an
-/// error response's body to find the vendor's error code, and [optionally of other responses](PermitMiddleware::read_bodies_of).
-/// You can still read the body from the beginning.
+/// A `reqwest-middleware` middleware that runs each request as a [call](crate::Limiter::call): it acquires a
+/// permit, reports the response, and retries where that is safe. A request with a streaming body is not
+/// retried. The middleware reads the start of an error response's body to find the vendor's error code, and
+/// [optionally of other responses](PermitMiddleware::read_bodies_of). You can still read the body from the
+/// beginning.
 ///
 /// ```
 /// use reqwest_middleware::ClientBuilder;
@@ -38,12 +40,13 @@ use crate::{
 /// # }
 /// ```
 ///
-/// **Timeouts.** A request's timeout (`RequestBuilder::timeout`) also bounds each wait for a permit. The middleware cannot see
-/// the HTTP client's timeout (`ClientBuilder::timeout`), which restarts for each try after the permit is granted. To bound the
-/// wait, use [`Limiter::wait_up_to`](crate::Limiter::wait_up_to), which is 90 s by default.
+/// **Timeouts.** A request's timeout (`RequestBuilder::timeout`) also bounds each wait for a permit. The
+/// middleware cannot see the HTTP client's timeout (`ClientBuilder::timeout`), which restarts for each try
+/// after the permit is granted. To bound the wait, use [`Limiter::wait_up_to`](crate::Limiter::wait_up_to),
+/// which is 90 s by default.
 ///
-/// If the vendor does not respond, you get reqwest's own error. If there is no permit or the call is stopped, you get a
-/// [`CallError`].
+/// If the vendor does not respond, you get reqwest's own error. If there is no permit or the call is stopped,
+/// you get a [`CallError`].
 pub struct PermitMiddleware {
     rules: Arc<CallRules<Request>>,
     /// The statuses, in addition to 4xx and 5xx, for which the start of the body is read.
@@ -64,26 +67,27 @@ impl PermitMiddleware {
         }
     }
 
-    /// Sends requests with `client`, and not through the middleware that follows this one. A request that you drop while it holds
-    /// slots then [finishes in the background](crate::Limiter::call_to_end). Without this, it counts as
-    /// [unanswered](crate::Unanswered), because a middleware cannot outlive its request.
+    /// Sends requests with `client`, and not through the middleware that follows this one. A request that you
+    /// drop while it holds slots then [finishes in the background](crate::Limiter::call_to_end). Without
+    /// this, it counts as [unanswered](crate::Unanswered), because a middleware cannot outlive its request.
     #[must_use]
     pub fn sending_with(mut self, client: impl Into<ClientWithMiddleware>) -> PermitMiddleware {
         self.sender = Some(client.into());
         self
     }
 
-    /// Answers a denied request with status 429 and `Retry-After`, as a vendor would, and not with an error. Use it below a vendor's
-    /// SDK, which would take the error for a failed connection. The response has the header `tollgate-source: client`.
+    /// Answers a denied request with status 429 and `Retry-After`, as a vendor would, and not with an error.
+    /// Use it below a vendor's SDK, which would take the error for a failed connection. The response has the
+    /// header `tollgate-source: client`.
     #[must_use]
     pub fn respond_on_denial(mut self) -> PermitMiddleware {
         self.responds_on_denial = true;
         self
     }
 
-    /// Also reads up to 8 KiB of the body of responses with these statuses. Use it for vendors that refuse calls with a success
-    /// status: Shopify responds with 200 and `THROTTLED` in the body. You get such a response only once the start of its body has
-    /// arrived.
+    /// Also reads up to 8 KiB of the body of responses with these statuses. Use it for vendors that refuse
+    /// calls with a success status: Shopify responds with 200 and `THROTTLED` in the body. You get such a
+    /// response only once the start of its body has arrived.
     ///
     /// ```
     /// # use tollgate_client::{CallRules, Client, Limiter, PermitMiddleware};
@@ -145,8 +149,8 @@ impl Middleware for PermitMiddleware {
             };
             limiter.run_to_end(acquire, send).await.map(|returned| returned.value)
         } else {
-            // Each try takes the HTTP request's extensions out of this mutex, and puts them back when it ends. If a try is
-            // cancelled, the extensions are lost.
+            // Each try takes the HTTP request's extensions out of this mutex, and puts them back when it
+            // ends. If a try is cancelled, the extensions are lost.
             let shared_extensions = Mutex::new(mem::take(extensions));
             let send = |permit: Arc<Permit>| {
                 let request = next_request(&permit);
@@ -168,8 +172,8 @@ impl Middleware for PermitMiddleware {
         match result {
             Ok(Examined { response, .. }) => Ok(response),
             Err(CallError::Failed { error, .. }) => Err(error),
-            // Convert a denial to a 429 only before the first try. After a try, the vendor may have performed the call, and a 429
-            // would say that it has not.
+            // Convert a denial to a 429 only before the first try. After a try, the vendor may have performed
+            // the call, and a 429 would say that it has not.
             Err(CallError::NoPermit { error: crate::Error::Denied(denial), tries: 0 })
                 if self.responds_on_denial =>
             {

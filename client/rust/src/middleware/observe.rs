@@ -1,4 +1,5 @@
-//! Implements [`Observe`] for reqwest's responses and errors, so that the client learns from them how a vendor call ended.
+//! Implements [`Observe`] for reqwest's responses and errors, so that the client learns from them how a
+//! vendor call ended.
 
 use std::{error::Error as _, mem};
 
@@ -14,9 +15,9 @@ use crate::{
     read_ahead::ReadAhead,
 };
 
-/// Reports the status and the headers. To report the error code in the body, read the body yourself and pass it to
-/// [`Answer::body`]. The response holds its call's slots until its body has ended. The client reads 1 MiB ahead, so a small
-/// response frees the slots before you read it.
+/// Reports the status and the headers. To report the error code in the body, read the body yourself and pass
+/// it to [`Answer::body`]. The response holds its call's slots until its body has ended. The client reads 1
+/// MiB ahead, so a small response frees the slots before you read it.
 impl Observe for Response {
     fn observe(&self) -> Observation {
         Observation::Answered(Answer::of(self.status(), self.headers()))
@@ -52,11 +53,11 @@ impl Observe for reqwest::Error {
     fn observe(&self) -> Observation {
         match self.status() {
             Some(status) => Observation::Answered(Answer::without_headers(status)),
-            // This includes DNS failures and connect timeouts. The error does not say whether the address was the vendor's or the
-            // target of a redirect.
+            // This includes DNS failures and connect timeouts. The error does not say whether the address was
+            // the vendor's or the target of a redirect.
             None if self.is_connect() => Observation::NoConnection,
-            // A JSON parse error shows that the whole body arrived, so the connection did not fail. The next arm treats all other
-            // errors in reading the body as connection failures.
+            // A JSON parse error shows that the whole body arrived, so the connection did not fail. The next
+            // arm treats all other errors in reading the body as connection failures.
             None if self.source().is_some_and(|cause| cause.is::<serde_json::Error>()) => Observation::Failed,
             None if self.is_timeout() || self.is_request() || self.is_body() || self.is_decode() => {
                 Observation::Unanswered

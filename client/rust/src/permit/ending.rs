@@ -1,7 +1,8 @@
 //! Sends the release of a permit, and retries it in the background if necessary.
 //!
-//! There are three ways to send it: [`release_and_wait`] returns the result, [`release_in_background`] runs on the client's thread,
-//! and [`release_inline`] runs on the caller's runtime. All three leave background retries to [`release_until_lease_ends`].
+//! There are three ways to send it: [`release_and_wait`] returns the result, [`release_in_background`] runs
+//! on the client's thread, and [`release_inline`] runs on the caller's runtime. All three leave background
+//! retries to [`release_until_lease_ends`].
 
 use std::{mem, time::Duration};
 
@@ -26,12 +27,13 @@ pub(crate) struct PendingRelease {
     pub(crate) request: v1::ReleasePermitRequest,
     /// When the permit's lease ends. `None` if it holds no slots, or if that is unknown.
     pub(crate) held_until: Option<Expiry>,
-    /// Whether to resend the release without a field that the cluster rejects, such as an amount that no limit counts.
+    /// Whether to resend the release without a field that the cluster rejects, such as an amount that no
+    /// limit counts.
     pub(crate) omits_rejected_fields: bool,
 }
 
-/// Releases a permit, even if the caller stops waiting. If the release misses the deadline and the permit holds slots, it is
-/// retried in the background.
+/// Releases a permit, even if the caller stops waiting. If the release misses the deadline and the permit
+/// holds slots, it is retried in the background.
 pub(crate) async fn release_and_wait(
     client: &Client,
     release: PendingRelease,
@@ -75,8 +77,8 @@ pub(crate) async fn release_and_wait(
     result
 }
 
-/// Releases a permit in the background, and retries until its lease ends. If `held_until` is unknown, it assumes the default
-/// lease.
+/// Releases a permit in the background, and retries until its lease ends. If `held_until` is unknown, it
+/// assumes the default lease.
 pub(crate) fn release_in_background(
     client: &Client,
     mut request: v1::ReleasePermitRequest,
@@ -101,7 +103,8 @@ pub(crate) fn release_inline(client: Client, request: v1::ReleasePermitRequest, 
     });
 }
 
-/// A release on the caller's runtime. If that runtime shuts down first, the client's own thread takes the release over.
+/// A release on the caller's runtime. If that runtime shuts down first, the client's own thread takes the
+/// release over.
 struct InlineRelease {
     client: Client,
     request: v1::ReleasePermitRequest,
@@ -185,7 +188,8 @@ fn remove_rejected_fields(request: &mut v1::ReleasePermitRequest, error: &Error)
     *request != before
 }
 
-/// Removes the top-level field that contains `path`. For example, the path `feedback.status` removes all of `feedback`.
+/// Removes the top-level field that contains `path`. For example, the path `feedback.status` removes all of
+/// `feedback`.
 fn remove_field(request: &mut v1::ReleasePermitRequest, path: &str) {
     let top_level_field = path.split(['.', '[']).next();
     match top_level_field {

@@ -24,7 +24,8 @@ use crate::{
 /// The deadline for reporting a call that got no response, where no caller waits for the report.
 const BACKGROUND_REPORT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The state of a granted permit that is needed to release it. Dropping the grant performs its `on_drop` action.
+/// The state of a granted permit that is needed to release it. Dropping the grant performs its `on_drop`
+/// action.
 pub(super) struct GrantState {
     pub(super) client: Client,
     pub(super) id: String,
@@ -32,11 +33,12 @@ pub(super) struct GrantState {
     pub(super) key: String,
     pub(super) lease: Option<Lease>,
     pub(super) holds_slots: bool,
-    /// Whether all nodes support a release with the `unanswered` flag, which ends the permit but keeps its slots while the vendor
-    /// may still work on the call. A node before 0.5.0 would ignore the flag and free the slots at once.
+    /// Whether all nodes support a release with the `unanswered` flag, which ends the permit but keeps its
+    /// slots while the vendor may still work on the call. A node before 0.5.0 would ignore the flag and free
+    /// the slots at once.
     pub(super) supports_unanswered: bool,
-    /// What to do if the permit is dropped without a release. It is behind a mutex because it may change while the user's
-    /// function still shares the permit.
+    /// What to do if the permit is dropped without a release. It is behind a mutex because it may change
+    /// while the user's function still shares the permit.
     pub(super) on_drop: Mutex<OnDrop>,
 }
 
@@ -65,7 +67,8 @@ impl GrantState {
         grant
     }
 
-    /// Stops renewing the lease, and makes dropping the permit do nothing, because the permit has ended or is released elsewhere.
+    /// Stops renewing the lease, and makes dropping the permit do nothing, because the permit has ended or is
+    /// released elsewhere.
     pub(super) fn disarm(&self) {
         self.stop_renewing();
         *self.on_drop.lock() = OnDrop::Nothing;
@@ -82,7 +85,8 @@ impl GrantState {
         self.lease.as_ref().map(|lease| SleepAwareInstant::now().expiry_after(lease.left()))
     }
 
-    /// Releases the permit in the background with this outcome and cost, even if other handles still share it.
+    /// Releases the permit in the background with this outcome and cost, even if other handles still share
+    /// it.
     pub(super) fn release_in_background(&self, outcome: Outcome, spent: Spent) -> JoinHandle<()> {
         self.disarm();
         let Spent { cost, amounts } = spent;
@@ -92,8 +96,9 @@ impl GrantState {
         ending::release_in_background(&self.client, request, self.held_until())
     }
 
-    /// Returns a report to send instead of `release`, if the release has the `unanswered` flag and the cluster is too old for it.
-    /// A report does not end the permit, so the slots stay taken until the lease ends. `None` means: send the release.
+    /// Returns a report to send instead of `release`, if the release has the `unanswered` flag and the
+    /// cluster is too old for it. A report does not end the permit, so the slots stay taken until the lease
+    /// ends. `None` means: send the release.
     pub(super) fn report_instead_of(&self, release: &v1::ReleasePermitRequest) -> Option<Report> {
         if !release.unanswered || self.supports_unanswered {
             return None;
@@ -118,18 +123,20 @@ impl GrantState {
         }
     }
 
-    /// Resets `on_drop` to `Nothing`, and returns the release that performs its action. `None` if no release is needed.
+    /// Resets `on_drop` to `Nothing`, and returns the release that performs its action. `None` if no release
+    /// is needed.
     fn take_release_on_drop(&self) -> Option<v1::ReleasePermitRequest> {
         let mut request = v1::ReleasePermitRequest { permit_id: self.id.clone(), ..Default::default() };
         match mem::replace(&mut *self.on_drop.lock(), OnDrop::Nothing) {
             OnDrop::Refund => request.set_outcome(Outcome::NotSent),
             OnDrop::Nothing => return None,
-            // A permit without a lease holds no slot or coalesce key that other requests wait for, so it needs no release.
+            // A permit without a lease holds no slot or coalesce key that other requests wait for, so it
+            // needs no release.
             _ if self.lease.is_none() => return None,
             OnDrop::Release => request.set_outcome(Outcome::Unknown),
             OnDrop::Publish(ResultToShare { bytes, keep_for }) => {
-                // Report the outcome as `ClientError`, so that the cluster passes the result to the other callers. It would
-                // discard the result if the outcome were unknown or a vendor failure.
+                // Report the outcome as `ClientError`, so that the cluster passes the result to the other
+                // callers. It would discard the result if the outcome were unknown or a vendor failure.
                 request.set_outcome(Outcome::ClientError);
                 request.result = Some(bytes);
                 request.result_ttl = Some(to_wire(keep_for));
@@ -143,7 +150,8 @@ impl GrantState {
         Some(request)
     }
 
-    /// Stops renewing the lease, and performs the action in `on_drop`, such as releasing the permit. Later calls do nothing.
+    /// Stops renewing the lease, and performs the action in `on_drop`, such as releasing the permit. Later
+    /// calls do nothing.
     fn end(&self) {
         self.stop_renewing();
         let Some(request) = self.take_release_on_drop() else { return };
@@ -151,8 +159,8 @@ impl GrantState {
             return self.report_in_background(report);
         }
 
-        // Read the lease's end first, because a lost lease has no time left. Marking it as lost stops a call that is still
-        // running.
+        // Read the lease's end first, because a lost lease has no time left. Marking it as lost stops a call
+        // that is still running.
         let held_until = self.held_until();
         if let Some(lease) = &self.lease {
             lease.mark_lost();
@@ -163,8 +171,8 @@ impl GrantState {
 
 impl Closable for GrantState {
     fn close(&self) {
-        // Free the slots now if the cluster is older than 0.5.0. It could only keep them until the lease ends, so every restart
-        // of a worker would block them for that long.
+        // Free the slots now if the cluster is older than 0.5.0. It could only keep them until the lease
+        // ends, so every restart of a worker would block them for that long.
         if !self.supports_unanswered {
             self.free_slots_if_dropped();
         }

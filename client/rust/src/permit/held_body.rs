@@ -3,10 +3,11 @@
 //! The limiter wraps the permit in a `SlotGuard` and offers it to the response. A
 //! `HeldBody` keeps that guard, and frees the slots after the body's last frame.
 //!
-//! If the program drops the body early, `drain` reads the rest in the background. If the body fails or is too long to drain,
-//! `SlotGuard::abandon` treats the call as unanswered.
+//! If the program drops the body early, `drain` reads the rest in the background. If the body fails or is too
+//! long to drain, `SlotGuard::abandon` treats the call as unanswered.
 //!
-//! If the program keeps the body but stops reading it, a `ReadTracker` notices that, and the permit's lease is no longer renewed.
+//! If the program keeps the body but stops reading it, a `ReadTracker` notices that, and the permit's lease
+//! is no longer renewed.
 
 use std::{
     future::poll_fn,
@@ -27,13 +28,14 @@ use crate::{
     permit::{reader::ReadTracker, slot_guard::SlotGuard},
 };
 
-/// If the program drops a response body early, the client keeps reading it, up to this time and `DRAIN_BYTES_MAX`, and then closes
-/// the connection. It reads on to learn when the call's slots can be freed: most vendors do not notice a disconnect, so only the
-/// end of the body shows that they have finished.
+/// If the program drops a response body early, the client keeps reading it, up to this time and
+/// `DRAIN_BYTES_MAX`, and then closes the connection. It reads on to learn when the call's slots can be
+/// freed: most vendors do not notice a disconnect, so only the end of the body shows that they have finished.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_BYTES_MAX: usize = 1 << 20;
 
-/// A cell in the response's extensions, through which the limiter passes the slots to the response's `HeldBody`.
+/// A cell in the response's extensions, through which the limiter passes the slots to the response's
+/// `HeldBody`.
 #[derive(Clone, Default)]
 struct SlotHandoff(Arc<Mutex<Option<SlotGuard>>>);
 
@@ -47,14 +49,15 @@ impl SlotHandoff {
     }
 }
 
-/// A response body that holds its call's slots until it has ended. HTTP clients return a response as soon as its headers arrive,
-/// but the vendor may stream the body for minutes.
+/// A response body that holds its call's slots until it has ended. HTTP clients return a response as soon as
+/// its headers arrive, but the vendor may stream the body for minutes.
 ///
-/// If you drop the body unread, the client drains it in the background, up to 1 MiB and for 5 s, and frees the slots when it
-/// ends. If the body is longer or its connection breaks, the slots are treated like those of an [unanswered](crate::Unanswered)
-/// call.
+/// If you drop the body unread, the client drains it in the background, up to 1 MiB and for 5 s, and frees
+/// the slots when it ends. If the body is longer or its connection breaks, the slots are treated like those
+/// of an [unanswered](crate::Unanswered) call.
 ///
-/// A [`reqwest::Response`](https://docs.rs/reqwest) holds its slots automatically. Wrap any other `http::Response`:
+/// A [`reqwest::Response`](https://docs.rs/reqwest) holds its slots automatically. Wrap any other
+/// `http::Response`:
 ///
 /// ```
 /// # use tollgate_client::{CallRules, HeldBody, PermitLayer};
@@ -77,8 +80,8 @@ pub struct HeldBody<B> {
     pending_release: Option<JoinHandle<()>>,
 }
 
-/// The slots that a body holds, and a future that resolves when their lease is lost. Unlike a bare `SlotGuard`, dropping this
-/// value treats the response as unfinished: see `SlotGuard::abandon`.
+/// The slots that a body holds, and a future that resolves when their lease is lost. Unlike a bare
+/// `SlotGuard`, dropping this value treats the response as unfinished: see `SlotGuard::abandon`.
 struct BodySlots {
     guard: Option<SlotGuard>,
     lease_lost: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
@@ -122,7 +125,8 @@ impl Drop for BodySlots {
 }
 
 impl<B: Body + Unpin + Send + 'static> HeldBody<B> {
-    /// Wraps a response's body, so that a [`Limiter`](crate::Limiter) or a layer can pass it the call's slots.
+    /// Wraps a response's body, so that a [`Limiter`](crate::Limiter) or a layer can pass it the call's
+    /// slots.
     pub fn of(response: http::Response<B>) -> http::Response<HeldBody<B>> {
         let handoff = SlotHandoff::default();
         let has_ended = response.body().is_end_stream();
@@ -141,15 +145,16 @@ impl<B: Body + Unpin + Send + 'static> HeldBody<B> {
 }
 
 impl SlotGuard {
-    /// Wraps `body` so that it holds the slots until it has ended. If the lease is lost first, reading the body fails. The
-    /// lease is renewed only while the body is being read.
+    /// Wraps `body` so that it holds the slots until it has ended. If the lease is lost first, reading the
+    /// body fails. The lease is renewed only while the body is being read.
     pub fn until_end_of<B: Body + Unpin + Send + 'static>(self, body: B) -> HeldBody<B> {
         let slots = if body.is_end_stream() { None } else { Some(BodySlots::new(self)) };
         HeldBody { body: Some(body), slots, handoff: SlotHandoff::default(), drain, pending_release: None }
     }
 }
 
-/// Reads the rest of a dropped body in the background, and frees its slots if it ends within `DRAIN_TIMEOUT` and `DRAIN_BYTES_MAX`.
+/// Reads the rest of a dropped body in the background, and frees its slots if it ends within `DRAIN_TIMEOUT`
+/// and `DRAIN_BYTES_MAX`.
 fn drain<B: Body + Unpin + Send + 'static>(mut body: B, held: BodySlots) {
     let Some(permit) = held.guard.as_ref().and_then(|guard| guard.permit.clone()) else { return };
     let job_guard = permit.grant.client.background().track_job();
@@ -206,7 +211,8 @@ impl<B> HeldBody<B> {
         }
     }
 
-    /// Waits for the pending release, and then marks the body as ended. The body is complete even if the release fails.
+    /// Waits for the pending release, and then marks the body as ended. The body is complete even if the
+    /// release fails.
     fn poll_release(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(release) = &mut self.pending_release {
             let _ = ready!(Pin::new(release).poll(context));
@@ -238,7 +244,8 @@ impl<B: Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin> Bod
                 read_tracker.record_poll(polled.is_pending());
             }
 
-            // Free the slots at the end of the body, and abandon them after an error, by dropping the `BodySlots`.
+            // Free the slots at the end of the body, and abandon them after an error, by dropping the
+            // `BodySlots`.
             match &polled {
                 Poll::Ready(Some(Err(_))) => *slots = None,
                 Poll::Ready(None) => *pending_release = slots.take().and_then(BodySlots::free),
@@ -248,8 +255,8 @@ impl<B: Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin> Bod
                 _ => {}
             }
 
-            // Fail the read if the lease is lost, unless it expired because the program had paused its reading. The vendor has
-            // probably finished by then, so that program may read on.
+            // Fail the read if the lease is lost, unless it expired because the program had paused its
+            // reading. The vendor has probably finished by then, so that program may read on.
             let is_lease_lost = slots.as_mut().is_some_and(|held| held.poll_lease_lost(context).is_ready());
             if is_lease_lost {
                 *slots = None;

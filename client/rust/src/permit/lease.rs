@@ -1,7 +1,7 @@
 //! Tracks how long a permit's lease is certainly valid, and renews it in the background.
 //!
-//! A lease is the time for which a permit holds its slots without a renewal. It ensures that a crashed worker's slots become
-//! free.
+//! A lease is the time for which a permit holds its slots without a renewal. It ensures that a crashed
+//! worker's slots become free.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -15,8 +15,9 @@ use crate::{
     permit::reader::ReadTracker,
 };
 
-/// The client shortens each duration from the server by one part in this number (ρ = 0.001), because the monotonic clocks of two
-/// machines may run at different rates. Crystals differ by less than 1 in 10,000, and NTP slews by at most 1 in 2,000.
+/// The client shortens each duration from the server by one part in this number (ρ = 0.001), because the
+/// monotonic clocks of two machines may run at different rates. Crystals differ by less than 1 in 10,000, and
+/// NTP slews by at most 1 in 2,000.
 pub const CLOCK_RATE_TOLERANCE: u32 = 1_000;
 
 /// The cluster's default lease, for resources that do not configure one.
@@ -28,10 +29,12 @@ const RENEWALS_PER_LEASE: u32 = 3;
 /// The pause after a failed renewal. Each renewal already includes its own retries.
 const RENEW_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A renewal task normally starts 250 to 500 ms after the grant. Many permits are released sooner, and so never need a task.
+/// A renewal task normally starts 250 to 500 ms after the grant. Many permits are released sooner, and so
+/// never need a task.
 const RENEWAL_TASK_DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// Shortens `duration` for clock drift, so that it ends on this machine's clock before it ends on the server's.
+/// Shortens `duration` for clock drift, so that it ends on this machine's clock before it ends on the
+/// server's.
 pub(crate) fn minus_drift(duration: Duration) -> Duration {
     (duration - duration / CLOCK_RATE_TOLERANCE).saturating_sub(Duration::from_nanos(1))
 }
@@ -74,8 +77,8 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    /// Creates a lease of length `duration` that is not renewed. To be safe, it counts from the earliest time at which the cluster
-    /// can have granted it.
+    /// Creates a lease of length `duration` that is not renewed. To be safe, it counts from the earliest time
+    /// at which the cluster can have granted it.
     pub(crate) fn fixed(earliest_grant: SleepAwareInstant, duration: Duration) -> Lease {
         let period = LeasePeriod { starts_at: earliest_grant, duration };
         Lease {
@@ -85,8 +88,8 @@ impl Lease {
         }
     }
 
-    /// Creates a lease that a task renews until [`Lease::stop_renewing`]. Each renewal requests the duration `requested_lease`,
-    /// or the resource's default lease if that is `None`.
+    /// Creates a lease that a task renews until [`Lease::stop_renewing`]. Each renewal requests the duration
+    /// `requested_lease`, or the resource's default lease if that is `None`.
     pub(crate) fn renewed(
         client: Client,
         permit_id: String,
@@ -117,8 +120,8 @@ impl Lease {
         Lease { state, renewal: Some(task), read_tracker }
     }
 
-    /// How much longer the slots are certainly held. It reads the clock instead of relying on the renewal task, which runs late
-    /// if the runtime is blocked or the machine was suspended.
+    /// How much longer the slots are certainly held. It reads the clock instead of relying on the renewal
+    /// task, which runs late if the runtime is blocked or the machine was suspended.
     pub(crate) fn left(&self) -> Duration {
         match *self.state.borrow() {
             LeaseState::Until(end) => end.left(),
@@ -132,8 +135,8 @@ impl Lease {
         loop {
             let LeaseState::Until(end) = *state.borrow_and_update() else { return };
             tokio::select! {
-                // Check for a renewal before the expiry. If the runtime was blocked, the old expiry time may have passed even
-                // though the lease was renewed.
+                // Check for a renewal before the expiry. If the runtime was blocked, the old expiry time may
+                // have passed even though the lease was renewed.
                 biased;
                 Ok(()) = state.changed() => {}
                 () = end.reached() => return,
@@ -164,11 +167,13 @@ impl Lease {
 pub(crate) struct DeferredRenewals(Mutex<Vec<Arc<Mutex<RenewalTask>>>>);
 
 impl DeferredRenewals {
-    /// Starts `task` within [`RENEWAL_TASK_DELAY_MAX`], unless it is stopped first. One timer serves many leases.
+    /// Starts `task` within [`RENEWAL_TASK_DELAY_MAX`], unless it is stopped first. One timer serves many
+    /// leases.
     fn add(client: Client, task: Arc<Mutex<RenewalTask>>) {
         let mut tasks = client.deferred_renewals().0.lock();
         tasks.push(task);
-        // Start a timer for the first lease in the list. Leases that are added during its first sleep share it.
+        // Start a timer for the first lease in the list. Leases that are added during its first sleep share
+        // it.
         if tasks.len() == 1 {
             drop(tasks);
             client.runtimes().control.clone().spawn(async move {
@@ -191,7 +196,8 @@ enum RenewalTask {
 }
 
 impl RenewalTask {
-    /// Spawns an unstarted task on the client's `control` runtime, where it never waits behind permit requests.
+    /// Spawns an unstarted task on the client's `control` runtime, where it never waits behind permit
+    /// requests.
     fn start(&mut self) {
         if let RenewalTask::Unstarted { renewal, first_period } = mem::replace(self, RenewalTask::Stopped) {
             let runtime = renewal.client.runtimes().control.clone();
@@ -215,14 +221,15 @@ impl Renewal {
         loop {
             period.renewal_due().reached().await;
             let end = period.end();
-            // Withhold the renewal while a response body holds the slots and the program has stopped reading it.
+            // Withhold the renewal while a response body holds the slots and the program has stopped reading
+            // it.
             if !self.read_tracker.wait_until_read(period.renewal_interval(), end, &self.permit_id).await {
                 break;
             }
             let Some(next_period) = Box::pin(self.renew(end)).await else { break };
 
-            // Ignore a renewal that succeeded after the lease had expired. The permit's holder may already have been told that
-            // the lease is lost, so it must stay lost.
+            // Ignore a renewal that succeeded after the lease had expired. The permit's holder may already
+            // have been told that the lease is lost, so it must stay lost.
             if end.is_over() {
                 break;
             }
@@ -232,7 +239,8 @@ impl Renewal {
         self.state.send_replace(LeaseState::Lost);
     }
 
-    /// Retries the renewal until the lease ends. Returns `None` if the lease is lost. A failed try does not shorten the lease.
+    /// Retries the renewal until the lease ends. Returns `None` if the lease is lost. A failed try does not
+    /// shorten the lease.
     async fn renew(&self, end: Expiry) -> Option<LeasePeriod> {
         while !end.is_over() {
             let renewal = self

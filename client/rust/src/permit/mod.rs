@@ -35,19 +35,21 @@ use crate::{
     permit::lease::Lease,
 };
 
-/// From this log version on (a grant's `rules` field), a release can say that its call got no response. Older clusters free the
-/// slots at every release.
+/// From this log version on (a grant's `rules` field), a release can say that its call got no response. Older
+/// clusters free the slots at every release.
 const UNANSWERED_SINCE_LOG_VERSION: u32 = 5;
 
 /// The right to make one call to a vendor.
 ///
-/// If the permit holds slots or a [coalesce key](crate::Acquire::coalesce), the client renews its lease in the background. Use
-/// [`Permit::release`] to report the call's outcome and actual cost. If you drop the permit instead, the client releases its
-/// slots in the background with [`Outcome::Unknown`](crate::Outcome::Unknown). [`Client::close`] waits for such releases.
+/// If the permit holds slots or a [coalesce key](crate::Acquire::coalesce), the client renews its lease in
+/// the background. Use [`Permit::release`] to report the call's outcome and actual cost. If you drop the
+/// permit instead, the client releases its slots in the background with
+/// [`Outcome::Unknown`](crate::Outcome::Unknown). [`Client::close`] waits for such releases.
 ///
-/// Two time limits apply. The call must start within [`dispatch_within`](Permit::dispatch_within), and may run while the lease
-/// lasts ([`held_for_another`](Permit::held_for_another)). Before you send the call, check both with
-/// [`ensure_usable`](Permit::ensure_usable). While it is in flight, watch only the lease, with [`lost`](Permit::lost).
+/// Two time limits apply. The call must start within [`dispatch_within`](Permit::dispatch_within), and may
+/// run while the lease lasts ([`held_for_another`](Permit::held_for_another)). Before you send the call,
+/// check both with [`ensure_usable`](Permit::ensure_usable). While it is in flight, watch only the lease,
+/// with [`lost`](Permit::lost).
 #[must_use = "dropping a permit releases it"]
 pub struct Permit {
     grant: Arc<GrantState>,
@@ -72,12 +74,14 @@ pub(crate) struct HoldOptions {
     pub(crate) lease: Option<Duration>,
     /// Whether to renew the lease in the background.
     pub(crate) renew: bool,
-    /// The client generated the request id, so no other caller can have used a permit that was granted for it.
+    /// The client generated the request id, so no other caller can have used a permit that was granted for
+    /// it.
     pub(crate) has_generated_id: bool,
-    /// Whether the cluster frees the permit's slots when this client's heartbeats stop. `Acquire::for_call` sets it.
+    /// Whether the cluster frees the permit's slots when this client's heartbeats stop. `Acquire::for_call`
+    /// sets it.
     pub(crate) is_tied_to_heartbeats: bool,
-    /// Whether to find and release any granted permit if the cluster's response is lost. Set for callers that will not retry with
-    /// the same request id.
+    /// Whether to find and release any granted permit if the cluster's response is lost. Set for callers that
+    /// will not retry with the same request id.
     pub(crate) give_back_if_unknown: bool,
     pub(crate) if_expired: IfExpired,
 }
@@ -94,7 +98,8 @@ pub(crate) enum IfExpired {
 }
 
 impl Permit {
-    /// Creates a permit from the server's grant. Its lease and its time to send the call start at the instant `earliest_grant`.
+    /// Creates a permit from the server's grant. Its lease and its time to send the call start at the instant
+    /// `earliest_grant`.
     pub(crate) fn new(
         client: Client,
         granted: v1::GrantedPermit,
@@ -153,13 +158,14 @@ impl Permit {
         self.waited
     }
 
-    /// Whether the preset says that the call of this [route](crate::Acquire::route) may be repeated after an unknown outcome. `None`
-    /// if it does not say.
+    /// Whether the preset says that the call of this [route](crate::Acquire::route) may be repeated after an
+    /// unknown outcome. `None` if it does not say.
     pub fn idempotent(&self) -> Option<bool> {
         self.idempotent
     }
 
-    /// An upper bound on the time since the grant. `None` for a [replayed](Permit::replayed) permit, whose grant time is unknown.
+    /// An upper bound on the time since the grant. `None` for a [replayed](Permit::replayed) permit, whose
+    /// grant time is unknown.
     pub fn age(&self) -> Option<Duration> {
         if self.replayed { None } else { Some(self.earliest_grant.elapsed()) }
     }
@@ -169,8 +175,8 @@ impl Permit {
         &self.grant.key
     }
 
-    /// The slots that the permit holds, one for each concurrency limit that applies. A slot's index and generation form a fencing
-    /// token, with which another system can reject a former holder.
+    /// The slots that the permit holds, one for each concurrency limit that applies. A slot's index and
+    /// generation form a fencing token, with which another system can reject a former holder.
     pub fn slots(&self) -> &[Slot] {
         &self.slots
     }
@@ -180,15 +186,16 @@ impl Permit {
         &self.usage
     }
 
-    /// Whether an earlier request with the same request id had already been granted, so that this is that request's permit.
+    /// Whether an earlier request with the same request id had already been granted, so that this is that
+    /// request's permit.
     pub fn replayed(&self) -> bool {
         self.replayed
     }
 
     /// How much longer the permit can be used to send the call. `None` if there is no time limit.
     ///
-    /// This is the time left for dispatch or, if the lease is not being renewed and ends sooner, the time left on the lease. If
-    /// it is zero, [`ensure_usable`](Permit::ensure_usable) says why.
+    /// This is the time left for dispatch or, if the lease is not being renewed and ends sooner, the time
+    /// left on the lease. If it is zero, [`ensure_usable`](Permit::ensure_usable) says why.
     pub fn usable_for(&self) -> Option<Duration> {
         // A lease that is being renewed sets no time limit, unless it is already lost.
         let lease_left = self.held_for_another().filter(|left| left.is_zero() || !self.is_renewed());
@@ -199,7 +206,8 @@ impl Permit {
         self.grant.lease.as_ref().is_some_and(Lease::is_renewed)
     }
 
-    /// The remaining time to dispatch the call. `None` if you may dispatch it for as long as the lease is held.
+    /// The remaining time to dispatch the call. `None` if you may dispatch it for as long as the lease is
+    /// held.
     pub fn dispatch_within(&self) -> Option<Duration> {
         self.dispatch_until.map(Expiry::left)
     }
@@ -208,8 +216,8 @@ impl Permit {
         self.dispatch_until
     }
 
-    /// How much longer the slots are certainly held without a renewal. Zero once the lease may have ended. `None` if the permit
-    /// holds no slots.
+    /// How much longer the slots are certainly held without a renewal. Zero once the lease may have ended.
+    /// `None` if the permit holds no slots.
     pub fn held_for_another(&self) -> Option<Duration> {
         self.grant.lease.as_ref().map(Lease::left)
     }
@@ -224,8 +232,9 @@ impl Permit {
         self.ensure_usable().is_ok()
     }
 
-    /// Checks that the call may be dispatched. Call it right before you send the request. It fails if the time for dispatch has
-    /// passed or the lease may have ended. A call in flight needs only the lease: see [`Permit::is_held`] and [`Permit::lost`].
+    /// Checks that the call may be dispatched. Call it right before you send the request. It fails if the
+    /// time for dispatch has passed or the lease may have ended. A call in flight needs only the lease: see
+    /// [`Permit::is_held`] and [`Permit::lost`].
     pub fn ensure_usable(&self) -> Result<(), Unusable> {
         if !self.is_held() {
             return Err(Unusable::LeaseLost);
@@ -236,8 +245,8 @@ impl Permit {
         Ok(())
     }
 
-    /// Resolves when the lease may have ended. It never resolves while renewals succeed, or if the permit holds no slots. Use it
-    /// in `tokio::select!` with the vendor call, to stop a call whose slot is lost.
+    /// Resolves when the lease may have ended. It never resolves while renewals succeed, or if the permit
+    /// holds no slots. Use it in `tokio::select!` with the vendor call, to stop a call whose slot is lost.
     pub async fn lost(&self) {
         match &self.grant.lease {
             Some(lease) => lease.lost().await,
@@ -254,17 +263,18 @@ impl Permit {
         self.recorded_answer.lock().take()
     }
 
-    /// Whether the cluster can end this permit but keep its slots taken, for a call that got no response and may still be running
-    /// at the vendor. See [`Release::unanswered`](crate::Release::unanswered). False if the permit holds no slots, or if a node is
-    /// older than 0.5.0.
+    /// Whether the cluster can end this permit but keep its slots taken, for a call that got no response and
+    /// may still be running at the vendor. See [`Release::unanswered`](crate::Release::unanswered). False if
+    /// the permit holds no slots, or if a node is older than 0.5.0.
     pub fn can_be_unanswered(&self) -> bool {
         self.grant.holds_slots && self.grant.supports_unanswered
     }
 
-    /// Whether the permit request for a retry may carry a [call id](crate::Acquire::call_id), by which the cluster recognises it
-    /// as a retry. This needs version 0.5.0 or newer on all nodes.
+    /// Whether the permit request for a retry may carry a [call id](crate::Acquire::call_id), by which the
+    /// cluster recognises it as a retry. This needs version 0.5.0 or newer on all nodes.
     pub fn takes_named_retries(&self) -> bool {
-        // Call ids in permit requests came with the same log version as unanswered releases, so one flag covers both.
+        // Call ids in permit requests came with the same log version as unanswered releases, so one flag
+        // covers both.
         self.grant.supports_unanswered
     }
 
@@ -295,19 +305,20 @@ impl Permit {
 //
 // `GrantState` performs the action. An explicit `Permit::release` overrides it.
 impl Permit {
-    /// By default, a permit that never reaches its caller is refunded. But if the caller chose the request id, the permit must stay
-    /// valid, because the caller may repeat the request to get it.
+    /// By default, a permit that never reaches its caller is refunded. But if the caller chose the request
+    /// id, the permit must stay valid, because the caller may repeat the request to get it.
     fn initial_on_drop(options: HoldOptions) -> OnDrop {
         if options.has_generated_id { OnDrop::Refund } else { OnDrop::Nothing }
     }
 
-    /// Records that the requesting task has received the permit. From now on, dropping it frees its slots but refunds nothing.
+    /// Records that the requesting task has received the permit. From now on, dropping it frees its slots but
+    /// refunds nothing.
     pub(crate) fn mark_received(&self) {
         *self.grant.on_drop.lock() = OnDrop::Release;
     }
 
-    /// From now on, dropping the permit or closing the client releases the permit as unanswered, because the vendor may continue a
-    /// cancelled call. `call_id` links the slots to the retries of the call.
+    /// From now on, dropping the permit or closing the client releases the permit as unanswered, because the
+    /// vendor may continue a cancelled call. `call_id` links the slots to the retries of the call.
     #[doc(hidden)]
     pub fn keep_slots_if_dropped(&self, call_id: impl Into<Option<String>>) {
         let mut on_drop = self.grant.on_drop.lock();
@@ -327,15 +338,16 @@ impl Permit {
         matches!(*self.grant.on_drop.lock(), OnDrop::KeepSlots { .. })
     }
 
-    /// Sets the result to publish to other callers with the same coalesce key if this permit is dropped without a release. If no
-    /// result is set, the next waiting caller makes the call itself.
+    /// Sets the result to publish to other callers with the same coalesce key if this permit is dropped
+    /// without a release. If no result is set, the next waiting caller makes the call itself.
     pub(crate) fn publish_if_dropped(&self, result: Option<ResultToShare>) {
         if let Some(result) = result {
             *self.grant.on_drop.lock() = OnDrop::Publish(result);
         }
     }
 
-    /// Returns the permit's id, so that other code can renew and release it. This client no longer renews or releases it.
+    /// Returns the permit's id, so that other code can renew and release it. This client no longer renews or
+    /// releases it.
     pub fn detach(self) -> String {
         self.grant.disarm();
         self.grant.id.clone()

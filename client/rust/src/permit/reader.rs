@@ -1,4 +1,5 @@
-//! Notices a response body that the program no longer reads. Its lease is then not renewed, so that it cannot hold a slot forever.
+//! Notices a response body that the program no longer reads. Its lease is then not renewed, so that it cannot
+//! hold a slot forever.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ pub(crate) struct ReadTracker {
 
 #[derive(Default)]
 struct State {
-    /// When the program last got a part of the body. `None` while it waits for one, or if no body holds the slots.
+    /// When the program last got a part of the body. `None` while it waits for one, or if no body holds the
+    /// slots.
     idle_since: Option<Instant>,
     /// True while the lease is not being renewed, because the program has stopped reading.
     is_abandoned: bool,
@@ -31,7 +33,8 @@ impl ReadTracker {
         self.record_poll(is_waiting);
     }
 
-    /// Records that the program has polled the body. `is_waiting` says that the next part has not arrived yet.
+    /// Records that the program has polled the body. `is_waiting` says that the next part has not arrived
+    /// yet.
     pub(crate) fn record_poll(&self, is_waiting: bool) {
         let mut state = self.state.lock();
         state.idle_since = if is_waiting { None } else { Some(Instant::now()) };
@@ -45,8 +48,9 @@ impl ReadTracker {
         self.state.lock().is_abandoned
     }
 
-    /// Returns whether to renew the lease. If the body has not been read for `idle_max`, this marks it as abandoned and waits. It
-    /// then returns `true` if the program reads again, or `false` if the lease expires first, at the time `end`.
+    /// Returns whether to renew the lease. If the body has not been read for `idle_max`, this marks it as
+    /// abandoned and waits. It then returns `true` if the program reads again, or `false` if the lease
+    /// expires first, at the time `end`.
     pub(super) async fn wait_until_read(&self, idle_max: Duration, end: Expiry, permit_id: &str) -> bool {
         {
             let mut state = self.state.lock();

@@ -20,9 +20,10 @@ use crate::{
 
 /// The release of a permit. Await it to send it, and to learn how long the permit was held.
 ///
-/// Releasing a [`Permit`] never fails, so an error cannot make you lose the vendor's response. If the cluster rejects a field,
-/// such as an amount that no limit counts, the client logs that and omits the field. If the release times out or you drop the
-/// future, the client continues in the background. Only a release [by id](Client::release) can fail.
+/// Releasing a [`Permit`] never fails, so an error cannot make you lose the vendor's response. If the cluster
+/// rejects a field, such as an amount that no limit counts, the client logs that and omits the field. If the
+/// release times out or you drop the future, the client continues in the background. Only a release [by
+/// id](Client::release) can fail.
 #[derive(Debug)]
 #[must_use = "a release is sent when it is awaited"]
 pub struct Release {
@@ -41,8 +42,8 @@ impl Client {
 }
 
 impl Permit {
-    /// Releases the permit and frees its slots. Set the call's outcome, then await the release. If you never await it, the permit
-    /// is dropped, which also frees its slots.
+    /// Releases the permit and frees its slots. Set the call's outcome, then await the release. If you never
+    /// await it, the permit is dropped, which also frees its slots.
     pub fn release(self) -> Release {
         self.release_by_ref()
     }
@@ -67,19 +68,21 @@ impl Release {
         self.grant.is_none()
     }
 
-    /// Sets the outcome of the vendor call. Default: [`Outcome::Ok`]. [`Outcome::NotSent`] refunds the whole permit, so use it
-    /// only if the call was certainly not sent.
+    /// Sets the outcome of the vendor call. Default: [`Outcome::Ok`]. [`Outcome::NotSent`] refunds the whole
+    /// permit, so use it only if the call was certainly not sent.
     pub fn outcome(mut self, outcome: Outcome) -> Release {
         self.request.outcome = outcome.into();
         self
     }
 
-    /// Says that the call was sent and got no response, so that the vendor may still be working on it. The permit ends, but its
-    /// slots stay taken until the call has probably ended, or for the limit's `unanswered_hold`. The outcome must be
-    /// [`Outcome::Timeout`] or [`Outcome::Unknown`], which is then the default.
+    /// Says that the call was sent and got no response, so that the vendor may still be working on it. The
+    /// permit ends, but its slots stay taken until the call has probably ended, or for the limit's
+    /// `unanswered_hold`. The outcome must be [`Outcome::Timeout`] or [`Outcome::Unknown`], which is then the
+    /// default.
     ///
-    /// If a node is older than 0.5.0, the client only reports the outcome, and the slots stay taken until the lease ends. A
-    /// release [by id](Client::release) does not know the nodes' versions, so on such a cluster it frees the slots at once.
+    /// If a node is older than 0.5.0, the client only reports the outcome, and the slots stay taken until the
+    /// lease ends. A release [by id](Client::release) does not know the nodes' versions, so on such a cluster
+    /// it frees the slots at once.
     pub fn unanswered(mut self) -> Release {
         if self.request.outcome() == Outcome::Unspecified {
             self.request.set_outcome(Outcome::Unknown);
@@ -107,18 +110,19 @@ impl Release {
 
     /// Tells the cluster that the call reached the vendor at most `span` after the permit was granted.
     ///
-    /// Pass the permit's [`age`](Permit::age) at the moment you sent the call, plus an allowance for the network. Limits with a
-    /// time window then count the call from that time instead of from its release, so a slow response does not delay later calls.
-    /// `span` may exceed the resource's `dispatch_tolerance`.
+    /// Pass the permit's [`age`](Permit::age) at the moment you sent the call, plus an allowance for the
+    /// network. Limits with a time window then count the call from that time instead of from its release, so
+    /// a slow response does not delay later calls. `span` may exceed the resource's `dispatch_tolerance`.
     pub fn arrived_within(mut self, span: Duration) -> Release {
         self.request.arrived_within = Some(to_wire(span));
         self
     }
 
-    /// Sets an id that is the same for all tries of a failed call, such as a hash of the HTTP request. At most 200 bytes.
+    /// Sets an id that is the same for all tries of a failed call, such as a hash of the HTTP request. At
+    /// most 200 bytes.
     ///
-    /// The cluster counts failures with the same id once, so that the retries of one bad call cannot open the circuit breaker and
-    /// stop all calls.
+    /// The cluster counts failures with the same id once, so that the retries of one bad call cannot open the
+    /// circuit breaker and stop all calls.
     pub fn call_id(mut self, id: impl Into<String>) -> Release {
         self.request.call_id = id.into();
         self
@@ -126,8 +130,9 @@ impl Release {
 
     /// Sets the vendor's response, and the preset that interprets it, such as `hubspot`.
     ///
-    /// If the response asks for a wait, such as with `Retry-After`, the cluster makes all workers wait. If `answer` has a
-    /// [cost](Answer::cost) or [amounts](Answer::amount), they replace the values that the permit was granted for.
+    /// If the response asks for a wait, such as with `Retry-After`, the cluster makes all workers wait. If
+    /// `answer` has a [cost](Answer::cost) or [amounts](Answer::amount), they replace the values that the
+    /// permit was granted for.
     pub fn answer(self, vendor: &str, answer: Answer) -> Release {
         self.spent(answer.spent().clone()).feedback(answer.into_feedback(vendor))
     }
@@ -149,8 +154,8 @@ impl Release {
         self
     }
 
-    /// Publishes the call's result to callers with the same [coalesce key](crate::Acquire::coalesce). At most 16 KiB. Without a
-    /// result, the next caller makes the call.
+    /// Publishes the call's result to callers with the same [coalesce key](crate::Acquire::coalesce). At most
+    /// 16 KiB. Without a result, the next caller makes the call.
     pub fn result(mut self, result: impl Into<Vec<u8>>) -> Release {
         self.request.result = Some(result.into());
         self
@@ -185,14 +190,16 @@ impl Release {
 
     /// Like `send`, but returns every error, for callers that handle the failure themselves.
     pub(crate) async fn try_send(self) -> Result<Released, Error> {
-        // The release of a `Permit` must not fail over a bad field. A release by id returns the error instead.
+        // The release of a `Permit` must not fail over a bad field. A release by id returns the error
+        // instead.
         let omits_rejected_fields = !self.is_by_id();
         let Release { client, request, deadline, grant } = self;
         let held_until = grant.as_ref().and_then(|grant| grant.held_until());
         if let Some(grant) = &grant {
             // This release takes over: stop the renewals, and make dropping the permit do nothing.
             grant.disarm();
-            // Send only a report if the call is unanswered and the cluster is too old to keep the slots of a released permit.
+            // Send only a report if the call is unanswered and the cluster is too old to keep the slots of a
+            // released permit.
             if let Some(report) = grant.report_instead_of(&request) {
                 let understood = Some(report.deadline(deadline).await?);
                 return Ok(Released { understood, ..Released::default() });
@@ -213,14 +220,15 @@ impl Release {
         });
     }
 
-    /// Like `detach`, but on the caller's runtime, which must never block. This is for the proxy: see [`crate::Acquire::inline`].
+    /// Like `detach`, but on the caller's runtime, which must never block. This is for the proxy: see
+    /// [`crate::Acquire::inline`].
     #[doc(hidden)]
     pub fn detach_inline(self) {
         self.detach_with(ending::release_inline);
     }
 
-    /// Hands the release to `send`, with the end of the permit's lease if that is known. For an unanswered call on a cluster
-    /// before 0.5.0, it sends a report instead, to keep the slots.
+    /// Hands the release to `send`, with the end of the permit's lease if that is known. For an unanswered
+    /// call on a cluster before 0.5.0, it sends a report instead, to keep the slots.
     fn detach_with(self, send: impl FnOnce(Client, v1::ReleasePermitRequest, Option<Expiry>)) {
         let Some(grant) = self.grant else { return send(self.client, self.request, None) };
         grant.disarm();

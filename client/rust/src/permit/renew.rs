@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// The renewal of a permit by its id. Await it to get the new lease, counted from now. You do not need this for a [`Permit`],
-/// which renews itself.
+/// The renewal of a permit by its id. Await it to get the new lease, counted from now. You do not need this
+/// for a [`Permit`], which renews itself.
 ///
 /// [`Permit`]: crate::Permit
 #[derive(Clone, Debug)]
@@ -39,8 +39,8 @@ impl Renew {
         Renew { deadline: client.deadline(), client, request }
     }
 
-    /// Sets the new lease, counted from now: 1 ms to the resource's maximum. Default: the resource's default lease. A renewal
-    /// never shortens the current lease.
+    /// Sets the new lease, counted from now: 1 ms to the resource's maximum. Default: the resource's default
+    /// lease. A renewal never shortens the current lease.
     pub fn lease(self, lease: Duration) -> Renew {
         self.lease_or_default(Some(lease))
     }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// A marker that other callers get instead of a result, if a call must not be repeated and its outcome is unknown or cannot be
-/// shared. The leading NUL byte and the text keep it from being mistaken for a vendor's response.
+/// A marker that other callers get instead of a result, if a call must not be repeated and its outcome is
+/// unknown or cannot be shared. The leading NUL byte and the text keep it from being mistaken for a vendor's
+/// response.
 pub(crate) const OUTCOME_UNKNOWN: &[u8] = b"\0tollgate: outcome unknown";
 
 /// A result to share with other callers, and how long the cluster caches it.

@@ -1,7 +1,8 @@
-//! [`SlotGuard`] keeps a call's slots taken after the call has returned its response, such as while the body streams.
+//! [`SlotGuard`] keeps a call's slots taken after the call has returned its response, such as while the body
+//! streams.
 //!
-//! The limiter wraps the permit in a guard and offers it to the response. The guard
-//! ends with `free` or a drop if the response is complete, with `abandon` if it broke off, and with `disarm` if it is not needed.
+//! The limiter wraps the permit in a guard and offers it to the response. The guard ends with `free` or a
+//! drop if the response is complete, with `abandon` if it broke off, and with `disarm` if it is not needed.
 
 use std::{fmt, mem, sync::Arc, time::Duration};
 
@@ -13,8 +14,8 @@ use crate::{
     permit::{Permit, reader::ReadTracker},
 };
 
-/// How long a body delays reporting its end, so that the release reaches the cluster first. A program may be frozen as soon as it
-/// has its response, as on AWS Lambda.
+/// How long a body delays reporting its end, so that the release reaches the cluster first. A program may be
+/// frozen as soon as it has its response, as on AWS Lambda.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Holds the slots of a call whose response is still being read. Dropping it frees the slots. Your own
@@ -42,7 +43,8 @@ impl SlotGuard {
         Some(&self.permit.as_ref()?.grant.lease.as_ref()?.read_tracker)
     }
 
-    /// Frees the slots, and returns a task that ends when the cluster has confirmed that, or after [`RELEASE_WAIT`].
+    /// Frees the slots, and returns a task that ends when the cluster has confirmed that, or after
+    /// [`RELEASE_WAIT`].
     pub(super) fn free(mut self) -> Option<JoinHandle<()>> {
         let permit = self.permit.take()?;
         let release = permit.grant.release_in_background(self.outcome, mem::take(&mut self.spent));
@@ -53,8 +55,8 @@ impl SlotGuard {
         }))
     }
 
-    /// Handles a response that was not read to its end. The vendor may still be working on it, so the call counts as unanswered,
-    /// unless the limiter is [configured otherwise](crate::Unanswered).
+    /// Handles a response that was not read to its end. The vendor may still be working on it, so the call
+    /// counts as unanswered, unless the limiter is [configured otherwise](crate::Unanswered).
     pub(super) fn abandon(mut self) {
         let Some(permit) = &self.permit else { return };
         if !permit.is_held() {

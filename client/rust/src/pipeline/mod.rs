@@ -21,14 +21,15 @@ const CONCURRENCY_DEFAULT: usize = 32;
 /// The default number of tasks that are read from the stream before they can start.
 const LOOK_AHEAD_DEFAULT: usize = 1_000;
 
-/// Processes a stream of tasks concurrently. Each task is a [call](Limiter::call) with its own permit, and is retried according
-/// to the limiter's settings. Tasks that fail permanently go to the dead letter sink, a function that you supply. You can watch
-/// the progress at any time.
+/// Processes a stream of tasks concurrently. Each task is a [call](Limiter::call) with its own permit, and is
+/// retried according to the limiter's settings. Tasks that fail permanently go to the dead letter sink, a
+/// function that you supply. You can watch the progress at any time.
 ///
-/// The pipeline reads only a bounded number of tasks ahead, which slows down a producer that is faster than the vendor. Among the
-/// tasks that it has read, higher priorities start first (see [`request_for`](Pipeline::request_for)), and one eighth of the
-/// concurrency is reserved for [`Priority::High`](crate::Priority::High). At the server, these tasks also overtake waiting
-/// requests of lower priority from all processes.
+/// The pipeline reads only a bounded number of tasks ahead, which slows down a producer that is faster than
+/// the vendor. Among the tasks that it has read, higher priorities start first (see
+/// [`request_for`](Pipeline::request_for)), and one eighth of the concurrency is reserved for
+/// [`Priority::High`](crate::Priority::High). At the server, these tasks also overtake waiting requests of
+/// lower priority from all processes.
 ///
 /// ```no_run
 /// # use std::sync::Arc;
@@ -48,7 +49,8 @@ const LOOK_AHEAD_DEFAULT: usize = 1_000;
 pub struct Pipeline<T, E> {
     limiter: Limiter,
     request: Box<dyn Fn(&T) -> Acquire + Send + Sync>,
-    /// True if a user-supplied function builds each task's permit request, so that tasks may have different priorities.
+    /// True if a user-supplied function builds each task's permit request, so that tasks may have different
+    /// priorities.
     has_request_per_task: bool,
     concurrency: usize,
     look_ahead: usize,
@@ -66,7 +68,8 @@ where
     T: Send + Sync + 'static,
     E: Observe + Send + 'static,
 {
-    /// Creates a pipeline whose tasks all need the same kind of permit. Pass a resource name or a permit request.
+    /// Creates a pipeline whose tasks all need the same kind of permit. Pass a resource name or a permit
+    /// request.
     pub fn new(limiter: Limiter, request: impl IntoAcquire) -> Pipeline<T, E> {
         let request = request.into_acquire(limiter.client());
         Pipeline {
@@ -81,7 +84,8 @@ where
         }
     }
 
-    /// Sets a function that builds each task's permit request. Use it if tasks differ in operation, cost, consumer or priority.
+    /// Sets a function that builds each task's permit request. Use it if tasks differ in operation, cost,
+    /// consumer or priority.
     #[must_use]
     pub fn request_for(mut self, request: impl Fn(&T) -> Acquire + Send + Sync + 'static) -> Pipeline<T, E> {
         self.request = Box::new(request);
@@ -89,32 +93,34 @@ where
         self
     }
 
-    /// Sets the number of concurrent tasks, including tasks that wait for a permit or a retry: 1 to 10,000. Default 32.
+    /// Sets the number of concurrent tasks, including tasks that wait for a permit or a retry: 1 to 10,000.
+    /// Default 32.
     #[must_use]
     pub fn concurrency(mut self, tasks: usize) -> Pipeline<T, E> {
         self.concurrency = tasks;
         self
     }
 
-    /// Sets how many tasks are read from the stream before they can start, so that urgent tasks can start first: 1 or more.
-    /// Default 1,000.
+    /// Sets how many tasks are read from the stream before they can start, so that urgent tasks can start
+    /// first: 1 or more. Default 1,000.
     #[must_use]
     pub fn look_ahead(mut self, tasks: usize) -> Pipeline<T, E> {
         self.look_ahead = tasks;
         self
     }
 
-    /// Sets how long a task keeps requesting a permit before it fails (see [`Limiter::patience`]), so that a paused vendor or an
-    /// unreachable cluster does not fail the task. Default: the limiter's setting, or else 25 h, within which a daily quota
-    /// resets.
+    /// Sets how long a task keeps requesting a permit before it fails (see [`Limiter::patience`]), so that a
+    /// paused vendor or an unreachable cluster does not fail the task. Default: the limiter's setting, or
+    /// else 25 h, within which a daily quota resets.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Pipeline<T, E> {
         self.limiter = self.limiter.patience(patience);
         self
     }
 
-    /// Sets the function (the sink) that receives tasks that fail permanently, and unfinished tasks when the pipeline is stopped
-    /// ([`Failure::Stopped`]). No new task starts while the sink is running. By default, such tasks are only counted.
+    /// Sets the function (the sink) that receives tasks that fail permanently, and unfinished tasks when the
+    /// pipeline is stopped ([`Failure::Stopped`]). No new task starts while the sink is running. By default,
+    /// such tasks are only counted.
     #[must_use]
     pub fn dead_letters<F>(
         mut self,
@@ -127,9 +133,10 @@ where
         self
     }
 
-    /// Stops the pipeline when `stop` completes, such as `tokio::signal::ctrl_c()`. The pipeline reads no more tasks, and ends
-    /// when the calls in flight have finished. All other tasks that it has read go to the [dead letter
-    /// sink](Pipeline::dead_letters) as [`Failure::Stopped`]. If there is no sink, the pipeline finishes those tasks first.
+    /// Stops the pipeline when `stop` completes, such as `tokio::signal::ctrl_c()`. The pipeline reads no
+    /// more tasks, and ends when the calls in flight have finished. All other tasks that it has read go to
+    /// the [dead letter sink](Pipeline::dead_letters) as [`Failure::Stopped`]. If there is no sink, the
+    /// pipeline finishes those tasks first.
     #[must_use]
     pub fn until<F>(mut self, stop: F) -> Pipeline<T, E>
     where

@@ -21,7 +21,8 @@ pub struct Progress {
     pub done: u64,
     /// Tasks that failed permanently.
     pub dead: u64,
-    /// Tasks that were left unfinished because the pipeline was stopped. They go to the `dead_letters` function, if one is set.
+    /// Tasks that were left unfinished because the pipeline was stopped. They go to the `dead_letters`
+    /// function, if one is set.
     pub handed_back: u64,
     /// Calls to the vendor beyond the first of each task.
     pub retries: u64,
@@ -60,7 +61,8 @@ pub enum Failure<E> {
     Refused(Answer),
     /// The call returned `Ok`, but the returned value shows that the task failed or has an unknown outcome.
     NotDone(Observation),
-    /// The pipeline was stopped before the task's first try or before a retry. The task itself has not failed.
+    /// The pipeline was stopped before the task's first try or before a retry. The task itself has not
+    /// failed.
     Stopped,
     /// The task's call panicked.
     Panicked,

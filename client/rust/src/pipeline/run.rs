@@ -1,10 +1,11 @@
 //! Runs a pipeline: one loop takes tasks, starts them and counts their results.
 //!
-//! A task moves from the user's stream to `queue`, and to `running` once the concurrency limit has room. It then either counts as
-//! done or becomes a *dead letter*: an unfinished task that goes to the user's `dead_letters` function, the `sink`.
+//! A task moves from the user's stream to `queue`, and to `running` once the concurrency limit has room. It
+//! then either counts as done or becomes a *dead letter*: an unfinished task that goes to the user's
+//! `dead_letters` function, the `sink`.
 //!
-//! A *stopped* pipeline reads no more tasks. If it has a sink or a fatal error, it is also *interrupted*: calls stop waiting for
-//! permits and retries, and queued tasks become dead letters without being started.
+//! A *stopped* pipeline reads no more tasks. If it has a sink or a fatal error, it is also *interrupted*:
+//! calls stop waiting for permits and retries, and queued tasks become dead letters without being started.
 
 use std::{
     collections::HashMap,
@@ -37,7 +38,8 @@ use crate::{
 /// The maximum number of concurrent calls.
 const CONCURRENCY_MAX: usize = 10_000;
 
-/// If tasks can have different priorities, `1 / URGENT_SHARE` of the pipeline's concurrency is reserved for high-priority tasks.
+/// If tasks can have different priorities, `1 / URGENT_SHARE` of the pipeline's concurrency is reserved for
+/// high-priority tasks.
 const URGENT_SHARE: usize = 8;
 
 impl<T, E> Pipeline<T, E>
@@ -45,20 +47,20 @@ where
     T: Send + Sync + 'static,
     E: Observe + Send + 'static,
 {
-    /// Processes all tasks of the stream. `work` makes a task's call, once for each try. A task is done if the vendor
-    /// responds with a status below 400, unless that response reports a limit, as Shopify's can
+    /// Processes all tasks of the stream. `work` makes a task's call, once for each try. A task is done if
+    /// the vendor responds with a status below 400, unless that response reports a limit, as Shopify's can
     /// ([`CallError::Limited`](crate::CallError::Limited)).
     ///
-    /// If all tasks request the same permit and the cluster can never grant it, for example because the resource does
-    /// not exist, the pipeline starts no more tasks. It hands back the tasks that it has taken, as
-    /// [`until`](Pipeline::until) does. The same happens when you close the client.
+    /// If all tasks request the same permit and the cluster can never grant it, for example because the
+    /// resource does not exist, the pipeline starts no more tasks. It hands back the tasks that it has taken,
+    /// as [`until`](Pipeline::until) does. The same happens when you close the client.
     ///
-    /// Dropping the future stops all calls. Slots that they hold are free when their leases end, unless the limiter
-    /// [says otherwise](crate::Limiter::unanswered).
+    /// Dropping the future stops all calls. Slots that they hold are free when their leases end, unless the
+    /// limiter [says otherwise](crate::Limiter::unanswered).
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the concurrency or the look-ahead is out of range, or the error that prevents all tasks
-    /// from getting a permit. The failure of a single task is not an error of the pipeline.
+    /// [`Error::Invalid`] if the concurrency or the look-ahead is out of range, or the error that prevents
+    /// all tasks from getting a permit. The failure of a single task is not an error of the pipeline.
     pub async fn run<V, W, F>(self, tasks: impl Stream<Item = T> + Send, work: W) -> Result<Progress, Error>
     where
         V: Observe + Send + 'static,
@@ -82,7 +84,8 @@ struct PipelineRun<T, E, W> {
     work: Arc<W>,
     queue: TaskQueue<T>,
     calls: JoinSet<Result<(), Failure<E>>>,
-    /// The task of each entry in `calls`. It is kept here, so that it can become a dead letter even if its call panics.
+    /// The task of each entry in `calls`. It is kept here, so that it can become a dead letter even if its
+    /// call panics.
     running: HashMap<Id, RunningTask<T>>,
     /// How many of the running tasks have a priority below high.
     running_non_urgent: usize,
@@ -99,7 +102,8 @@ enum Intake {
     Reading,
     /// All tasks have been read. The user can still stop the pipeline.
     StreamEnded,
-    /// The pipeline was stopped. The user's stop future (`until`) may have completed, so it must not be polled again.
+    /// The pipeline was stopped. The user's stop future (`until`) may have completed, so it must not be
+    /// polled again.
     Stopped,
 }
 
@@ -131,7 +135,8 @@ where
         }
     }
 
-    /// Reads and runs tasks until the stream has ended or the pipeline is stopped, and all running tasks have finished.
+    /// Reads and runs tasks until the stream has ended or the pipeline is stopped, and all running tasks have
+    /// finished.
     async fn run_to_end<V, F>(mut self, mut tasks: Pin<&mut impl Stream<Item = T>>) -> Result<Progress, Error>
     where
         V: Observe + Send + 'static,
@@ -177,8 +182,8 @@ where
         *self.interrupt.borrow()
     }
 
-    /// Interrupts unfinished tasks only if a `dead_letters` function receives them. Otherwise they would be lost, so they run to
-    /// completion.
+    /// Interrupts unfinished tasks only if a `dead_letters` function receives them. Otherwise they would be
+    /// lost, so they run to completion.
     fn interrupt_if_sink_is_set(&self) {
         self.interrupt.send_replace(self.pipeline.sink.is_some());
     }
@@ -252,8 +257,8 @@ where
         self.running.insert(call.id(), running);
     }
 
-    /// Counts a task that has ended. If it failed, passes it to the `dead_letters` function, and stops the pipeline if all other
-    /// tasks would fail in the same way.
+    /// Counts a task that has ended. If it failed, passes it to the `dead_letters` function, and stops the
+    /// pipeline if all other tasks would fail in the same way.
     async fn finish_task(&mut self, ended: Result<(Id, Result<(), Failure<E>>), JoinError>) {
         let (id, result) = match ended {
             Ok((id, result)) => (id, result),

@@ -1,7 +1,7 @@
 //! A chunk of prefetched permits, which the client hands out locally, one call at a time.
 //!
-//! A chunk expires, at the latest when the permit's *dispatch tolerance* runs out: the time within which its calls must be sent.
-//! The unused calls are then refunded.
+//! A chunk expires, at the latest when the permit's *dispatch tolerance* runs out: the time within which its
+//! calls must be sent. The unused calls are then refunded.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +15,8 @@ use crate::{
     permit::Permit,
 };
 
-/// A prefetched permit for one vendor call. It counts as spent whether or not you make the call, unless you [put it
-/// back](super::Prefetch::put_back).
+/// A prefetched permit for one vendor call. It counts as spent whether or not you make the call, unless you
+/// [put it back](super::Prefetch::put_back).
 #[derive(Debug)]
 #[must_use = "a prefetched permit counts as spent unless it is put back"]
 pub struct Prefetched {
@@ -33,8 +33,8 @@ struct ChunkDetails {
 }
 
 impl ChunkDetails {
-    /// Copies the details of a permit that covers many calls. The calls may be sent for the duration `hold` from now, but not
-    /// after the permit's dispatch tolerance has run out.
+    /// Copies the details of a permit that covers many calls. The calls may be sent for the duration `hold`
+    /// from now, but not after the permit's dispatch tolerance has run out.
     fn new(permit: &Permit, hold: Duration) -> ChunkDetails {
         let hold_end = SleepAwareInstant::now().expiry_after(hold);
         let usable_until = permit.dispatch_until().map_or(hold_end, |until| hold_end.earlier_of(until));
@@ -54,8 +54,8 @@ impl Prefetched {
         &self.details.key
     }
 
-    /// The opaque id of the permit that the cluster granted. One such permit covers many prefetched calls, which all have this
-    /// id.
+    /// The opaque id of the permit that the cluster granted. One such permit covers many prefetched calls,
+    /// which all have this id.
     pub fn permit_id(&self) -> &str {
         &self.details.permit_id
     }
@@ -74,7 +74,8 @@ impl Prefetched {
     }
 }
 
-/// One permit from the cluster that covers many calls. `size` is their number, and `left` is how many have not been handed out.
+/// One permit from the cluster that covers many calls. `size` is their number, and `left` is how many have
+/// not been handed out.
 pub(super) struct Chunk {
     permit: Permit,
     details: Arc<ChunkDetails>,
@@ -85,8 +86,8 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// Wraps a permit that covers `size` calls. The chunk expires after the duration `hold`, or earlier if the permit's dispatch
-    /// tolerance runs out. The function `on_expiry` then runs on `runtime`.
+    /// Wraps a permit that covers `size` calls. The chunk expires after the duration `hold`, or earlier if
+    /// the permit's dispatch tolerance runs out. The function `on_expiry` then runs on `runtime`.
     pub(super) fn new(
         permit: Permit,
         size: u64,
@@ -115,7 +116,8 @@ impl Chunk {
         Some(Prefetched { details: self.details.clone() })
     }
 
-    /// Makes an unused prefetched permit available again. Does nothing if the permit came from an earlier prefetch request.
+    /// Makes an unused prefetched permit available again. Does nothing if the permit came from an earlier
+    /// prefetch request.
     pub(super) fn put_back(&mut self, permit: &Prefetched) {
         if Arc::ptr_eq(&self.details, &permit.details) {
             self.left += 1;
@@ -130,7 +132,8 @@ impl Chunk {
         self.left
     }
 
-    /// Refunds the prefetched calls that were not used, in the background. `single_call` is the permit request for one call.
+    /// Refunds the prefetched calls that were not used, in the background. `single_call` is the permit
+    /// request for one call.
     pub(super) fn refund_unused(self, single_call: &AcquirePermitRequest) {
         if self.left == 0 {
             return;
@@ -140,7 +143,8 @@ impl Chunk {
         if spent == 0 {
             release = release.outcome(Outcome::NotSent);
         } else {
-            // The permit covered many calls, so it has no single outcome. The calls are reported separately, if at all.
+            // The permit covered many calls, so it has no single outcome. The calls are reported separately,
+            // if at all.
             release = release.outcome(Outcome::Unknown);
             release = release.cost(single_call.cost.unwrap_or(1).saturating_mul(spent));
             for (dimension, amount) in &single_call.amounts {

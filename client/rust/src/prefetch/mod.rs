@@ -1,7 +1,8 @@
 //! Prefetching: one request acquires permits for many calls, which are then handed out locally.
 //!
-//! [`Prefetch::take`] serves calls from the current chunk, which is one permit for many calls. When the chunk is used up or has
-//! expired, one task runs `fetch_chunk` while all callers wait for it. The `sizing` module chooses the size of the next chunk.
+//! [`Prefetch::take`] serves calls from the current chunk, which is one permit for many calls. When the chunk
+//! is used up or has expired, one task runs `fetch_chunk` while all callers wait for it. The `sizing` module
+//! chooses the size of the next chunk.
 
 mod chunk;
 mod sizing;
@@ -25,15 +26,15 @@ use crate::{
 /// The maximum value of `PrefetchBounds::hold`.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
-/// Bounds on how much is prefetched, and for how long. Later versions may add fields, so start from the default, as in
-/// `PrefetchBounds::default().share_percent(10)`.
+/// Bounds on how much is prefetched, and for how long. Later versions may add fields, so start from the
+/// default, as in `PrefetchBounds::default().share_percent(10)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrefetchBounds {
-    /// The largest share of each applicable limit that one chunk (a permit for many calls) may take, in percent: 1 to 100.
-    /// Default 5. A chunk always covers at least one call.
+    /// The largest share of each applicable limit that one chunk (a permit for many calls) may take, in
+    /// percent: 1 to 100. Default 5. A chunk always covers at least one call.
     pub share_percent: u32,
-    /// How long prefetched permits stay usable: 1 ms to 10 s. Default 500 ms. If a limit counts calls in a time window, the
-    /// permits also expire when the resource's `dispatch_tolerance` runs out.
+    /// How long prefetched permits stay usable: 1 ms to 10 s. Default 500 ms. If a limit counts calls in a
+    /// time window, the permits also expire when the resource's `dispatch_tolerance` runs out.
     pub hold: Duration,
 }
 
@@ -59,18 +60,21 @@ impl Default for PrefetchBounds {
     }
 }
 
-/// Acquires permits in advance, and hands them out in nanoseconds. Use it if a request to the cluster for each call is too slow.
-/// Create it with [`Acquire::prefetch`]. It is cheap to clone, and all clones share the prefetched permits.
+/// Acquires permits in advance, and hands them out in nanoseconds. Use it if a request to the cluster for
+/// each call is too slow. Create it with [`Acquire::prefetch`]. It is cheap to clone, and all clones share
+/// the prefetched permits.
 ///
-/// A chunk is one permit that covers many calls. It is debited in full before any part is handed out, so limits hold just as
-/// without prefetching. A chunk expires after [`PrefetchBounds::hold`], and never later than an ordinary permit. Its unused part
-/// is then refunded. If a chunk is used up early, the next chunk is twice as large. Otherwise it is as large as the part that was
-/// used. A chunk never exceeds its share of any limit.
+/// A chunk is one permit that covers many calls. It is debited in full before any part is handed out, so
+/// limits hold just as without prefetching. A chunk expires after [`PrefetchBounds::hold`], and never later
+/// than an ordinary permit. Its unused part is then refunded. If a chunk is used up early, the next chunk is
+/// twice as large. Otherwise it is as large as the part that was used. A chunk never exceeds its share of any
+/// limit.
 ///
-/// Prefetching has drawbacks. Other workers cannot use the capacity that this worker holds unused. If the process crashes, the
-/// unused part of at most one chunk counts as spent until the window moves or the bucket refills. Unused parts also stay spent if
-/// the resource's `settle_within` is 0. You cannot report the actual cost of individual calls. A bucket still spaces its grants
-/// evenly, but a call may follow its grant by up to [`PrefetchBounds::hold`].
+/// Prefetching has drawbacks. Other workers cannot use the capacity that this worker holds unused. If the
+/// process crashes, the unused part of at most one chunk counts as spent until the window moves or the bucket
+/// refills. Unused parts also stay spent if the resource's `settle_within` is 0. You cannot report the actual
+/// cost of individual calls. A bucket still spaces its grants evenly, but a call may follow its grant by up
+/// to [`PrefetchBounds::hold`].
 ///
 /// Concurrency limits and leaky buckets cannot be prefetched. If such a limit applies, every request fails.
 ///
@@ -141,13 +145,15 @@ enum TakeOutcome {
 }
 
 impl Acquire {
-    /// Prefetches permits for many calls like this one. See [`Prefetch`]. The deadline and the wait of this request apply each
-    /// time that more permits are fetched.
+    /// Prefetches permits for many calls like this one. See [`Prefetch`]. The deadline and the wait of this
+    /// request apply each time that more permits are fetched.
     ///
-    /// A call costs 1 unless you set its [`cost`](Acquire::cost). If the resource defines operation costs, you must set the cost.
+    /// A call costs 1 unless you set its [`cost`](Acquire::cost). If the resource defines operation costs,
+    /// you must set the cost.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for bounds out of range, for a request with an id of its own, and for one with alternatives.
+    /// [`Error::Invalid`] for bounds out of range, for a request with an id of its own, and for one with
+    /// alternatives.
     pub fn prefetch(self, bounds: PrefetchBounds) -> Result<Prefetch, Error> {
         Prefetch::new(self, bounds)
     }
@@ -183,11 +189,13 @@ impl Prefetch {
         self.shared.chunk_state.lock().chunk.as_mut()?.take()
     }
 
-    /// Returns a prefetched permit. If none is left, fetches more, in one request for all waiting callers. If that request is
-    /// denied and you set [`Acquire::wait_up_to`], each caller waits for a single permit instead.
+    /// Returns a prefetched permit. If none is left, fetches more, in one request for all waiting callers. If
+    /// that request is denied and you set [`Acquire::wait_up_to`], each caller waits for a single permit
+    /// instead.
     ///
     /// # Errors
-    /// The same errors as a single permit request, and [`Error::Invalid`] if the resource's limits cannot be prefetched.
+    /// The same errors as a single permit request, and [`Error::Invalid`] if the resource's limits cannot be
+    /// prefetched.
     pub async fn take(&self) -> Result<Prefetched, Error> {
         let Acquire { deadline, wait, .. } = self.shared.single_call;
         let requested_at = SleepAwareInstant::now();
@@ -208,8 +216,8 @@ impl Prefetch {
                     return self.shared.wait_for_single_permit(requested_at.elapsed()).await;
                 }
                 Err(denied @ Error::Denied(_)) => return Err(denied),
-                // Callers share one request, so it may have used up an earlier caller's deadline. Try again if this caller has
-                // more than half of its own deadline left.
+                // Callers share one request, so it may have used up an earlier caller's deadline. Try again
+                // if this caller has more than half of its own deadline left.
                 Err(error) if is_retryable(&error) && requested_at.elapsed() < deadline / 2 => {}
                 Err(error) => return Err(error),
             }
@@ -225,8 +233,8 @@ impl Prefetch {
 }
 
 impl PrefetchState {
-    /// Returns a prefetched permit. If none is left, returns a receiver for the request that fetches more, and starts that
-    /// request if necessary.
+    /// Returns a prefetched permit. If none is left, returns a receiver for the request that fetches more,
+    /// and starts that request if necessary.
     fn take_or_fetch(self: &Arc<PrefetchState>) -> TakeOutcome {
         let mut chunk_state = self.chunk_state.lock();
         if let Some(permit) = chunk_state.chunk.as_mut().and_then(Chunk::take) {
@@ -261,15 +269,16 @@ impl PrefetchState {
             {
                 Ok(permit) => return self.store_chunk(permit, size).await,
                 Err(Error::Denied(denial)) if size > 1 => size = sizing::size_after_denial(&denial, size),
-                // The cluster can never grant this many calls at once: they exceed the consumer's budget, or a limit that has
-                // been lowered. Ask for half as many.
+                // The cluster can never grant this many calls at once: they exceed the consumer's budget, or
+                // a limit that has been lowered. Ask for half as many.
                 Err(Error::Invalid { .. }) if size > 1 => size /= 2,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Makes `permit`, which covers `size` calls, the current chunk. Its unused part is refunded when it expires.
+    /// Makes `permit`, which covers `size` calls, the current chunk. Its unused part is refunded when it
+    /// expires.
     async fn store_chunk(self: &Arc<PrefetchState>, permit: Permit, size: u64) -> Result<(), Error> {
         let (permit, max_size) = self.max_size_or_refund(permit).await?;
         let shared = Arc::downgrade(self);
@@ -286,7 +295,8 @@ impl PrefetchState {
         Ok(())
     }
 
-    /// Waits in the server's queue for a permit for a single call. Used when the limits have no room to prefetch permits.
+    /// Waits in the server's queue for a permit for a single call. Used when the limits have no room to
+    /// prefetch permits.
     async fn wait_for_single_permit(&self, spent: Duration) -> Result<Prefetched, Error> {
         let permit =
             obtain::obtain_permit_or_refund(self.single_call.clone().minus_time_spent(spent)).await?;
@@ -295,8 +305,8 @@ impl PrefetchState {
         Ok(Prefetched::single(&permit, self.bounds.hold))
     }
 
-    /// Computes the maximum number of calls to prefetch in one request, and returns it along with `permit`. If the resource does
-    /// not support prefetching, refunds the permit and fails.
+    /// Computes the maximum number of calls to prefetch in one request, and returns it along with `permit`.
+    /// If the resource does not support prefetching, refunds the permit and fails.
     async fn max_size_or_refund(&self, permit: Permit) -> Result<(Permit, u64), Error> {
         // The lock is held while the definition is fetched, so that concurrent callers do not all fetch it.
         match self.look_up_max_size(&permit, &mut *self.definition.lock().await).await {
@@ -308,15 +318,16 @@ impl PrefetchState {
         }
     }
 
-    /// The maximum number of calls to prefetch in one request. It depends on the sizes of the limits, which `permit` reports.
-    /// `definition` caches the resource's definition.
+    /// The maximum number of calls to prefetch in one request. It depends on the sizes of the limits, which
+    /// `permit` reports. `definition` caches the resource's definition.
     async fn look_up_max_size(
         &self,
         permit: &Permit,
         definition: &mut Option<Resource>,
     ) -> Result<u64, Error> {
         if permit.replayed() {
-            // A permit that the cluster sends again for a retried request has no usage figures, so keep the previous maximum.
+            // A permit that the cluster sends again for a retried request has no usage figures, so keep the
+            // previous maximum.
             return Ok(self.chunk_state.lock().sizing.max_size());
         }
 
@@ -331,8 +342,8 @@ impl PrefetchState {
 
         // No definition is cached, or it is stale: it lacks a limit that the permit reports.
         let fresh = self.single_call.client.resources().get(&self.single_call.request.resource).await?;
-        // The definition that was just read may lack a limit that the permit reports, if the resource changed in between. In that
-        // case, prefetch one call at a time until the next grant.
+        // The definition that was just read may lack a limit that the permit reports, if the resource changed
+        // in between. In that case, prefetch one call at a time until the next grant.
         Ok(max_size_for(definition.insert(fresh))?.unwrap_or(1))
     }
 
@@ -341,8 +352,8 @@ impl PrefetchState {
         self.end_chunk_if(|_| true);
     }
 
-    /// If the function `should_end` returns true for the current chunk of prefetched permits, removes the chunk and refunds its
-    /// unused part.
+    /// If the function `should_end` returns true for the current chunk of prefetched permits, removes the
+    /// chunk and refunds its unused part.
     fn end_chunk_if(&self, should_end: impl FnOnce(&Chunk) -> bool) {
         let mut chunk_state = self.chunk_state.lock();
         if let Some(chunk) = chunk_state.chunk.take_if(|chunk| should_end(chunk)) {

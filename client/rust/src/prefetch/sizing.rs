@@ -4,8 +4,8 @@ use tollgate_proto::v1::{AcquirePermitRequest, LimitUsage, Resource, limit::Kind
 
 use crate::{denial::Denial, error::Error};
 
-/// The maximum number of calls that are prefetched at once, however large the limits are. It bounds the capacity that a crashed
-/// process wastes.
+/// The maximum number of calls that are prefetched at once, however large the limits are. It bounds the
+/// capacity that a crashed process wastes.
 const CHUNK_MAX: u64 = 1_000_000;
 
 /// Adapts the number of calls that are prefetched at once to how many were recently used.
@@ -37,8 +37,8 @@ impl Sizing {
         self.max_size = max_size;
     }
 
-    /// Updates how many calls to prefetch next. `size` is how many were prefetched last time, and `left` is how many of those
-    /// went unused.
+    /// Updates how many calls to prefetch next. `size` is how many were prefetched last time, and `left` is
+    /// how many of those went unused.
     pub(super) fn record_usage(&mut self, size: u64, left: u64) {
         self.next = match left {
             // All prefetched calls were used, so the real demand is unknown and may be much higher.
@@ -48,11 +48,12 @@ impl Sizing {
     }
 }
 
-/// The most calls that can be prefetched without taking more than `share_percent` of any applicable limit. `None` if `resource`
-/// is outdated and lacks one of the limits in `usage`.
+/// The most calls that can be prefetched without taking more than `share_percent` of any applicable limit.
+/// `None` if `resource` is outdated and lacks one of the limits in `usage`.
 ///
 /// # Errors
-/// [`Error::Invalid`] if a limit cannot be prefetched, or if the resource has operation costs and the request sets no cost.
+/// [`Error::Invalid`] if a limit cannot be prefetched, or if the resource has operation costs and the request
+/// sets no cost.
 pub(super) fn max_size(
     resource: &Resource,
     usage: &[LimitUsage],
@@ -94,8 +95,8 @@ pub(super) fn size_after_denial(denial: &Denial, size: u64) -> u64 {
         // `requested` was for `size` calls, so one call needs `requested / size`.
         available * u128::from(size) / u128::from(limit.requested.max(1))
     });
-    // Ask for at most half as many calls as before, even if the limits seem to have room for more. The denial may have been
-    // caused by queued requests or by a budget.
+    // Ask for at most half as many calls as before, even if the limits seem to have room for more. The denial
+    // may have been caused by queued requests or by a budget.
     let max_size = size / 2;
     let calls_that_fit = room.min().and_then(|room| u64::try_from(room).ok());
     calls_that_fit.unwrap_or(1).clamp(1, max_size)
@@ -130,7 +131,8 @@ mod tests {
         let mut sizing = Sizing::default();
         assert_eq!(sizing.next(), 1);
         sizing.set_max_size(6);
-        // With no calls left over, the size doubles, up to 6. Otherwise it shrinks to the number that was used, but at least 1.
+        // With no calls left over, the size doubles, up to 6. Otherwise it shrinks to the number that was
+        // used, but at least 1.
         for (left, next) in [(0, 2), (0, 4), (0, 6), (1, 5), (5, 1), (1, 1), (0, 2)] {
             sizing.record_usage(sizing.next(), left);
             assert_eq!(sizing.next(), next, "after {left} were left");

@@ -1,10 +1,11 @@
 //! The retry loop for requests to the cluster. It tries until a node responds or the deadline passes.
 //!
-//! Start at [`call_with_long_poll`]. It picks a node, and passes a [`Try`] to the caller's function, which sends the request. After
-//! a failure, [`record_failure`] updates the choice of node, and [`RetryState`] decides whether the [`RetryBudget`] allows a retry.
+//! Start at [`call_with_long_poll`]. It picks a node, and passes a [`Try`] to the caller's function, which
+//! sends the request. After a failure, [`record_failure`] updates the choice of node, and [`RetryState`]
+//! decides whether the [`RetryBudget`] allows a retry.
 //!
-//! The long wait of a unary permit request is split into shorter tries, the long polls. A request's [`TrafficClass`]
-//! selects its connection, so that a release never waits behind queued permit requests.
+//! The long wait of a unary permit request is split into shorter tries, the long polls. A request's
+//! [`TrafficClass`] selects its connection, so that a release never waits behind queued permit requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -96,7 +97,8 @@ impl Try {
     }
 
     async fn unary_call(self, call: Call) -> Result<Response<Answer>, Status> {
-        // Build the timeout and token headers on an empty request, because each arm below has another type of message.
+        // Build the timeout and token headers on an empty request, because each arm below has another type of
+        // message.
         let (metadata, extensions, ()) = self.request(()).into_parts();
         Ok(match call {
             Call::Acquire(message) => {
@@ -124,7 +126,8 @@ impl Try {
     }
 }
 
-/// Sends a request, with retries and failover. `send_try` must send the same request for each [`Try`], apart from the try's number.
+/// Sends a request, with retries and failover. `send_try` must send the same request for each [`Try`], apart
+/// from the try's number.
 pub(crate) fn call<T, F>(
     nodes: &Arc<Nodes>,
     budget: RetryBudget,
@@ -166,7 +169,8 @@ where
                 long_poll.as_deref_mut(),
                 queue_wait_ends_at,
             );
-            // Boxed, so that this future, which only HTTP/1.1 needs, does not enlarge the future of every call.
+            // Boxed, so that this future, which only HTTP/1.1 needs, does not enlarge the future of every
+            // call.
             let Ok(taken) = Box::pin(time::timeout_at(deadline, taking)).await else {
                 let may_have_changed_state = retries.earlier_try_may_have_run && repeat != Repeat::ReadOnly;
                 return Err(RpcFailure::without_connection(may_have_changed_state));
@@ -176,7 +180,8 @@ where
             node = nodes.pick();
             link = node.link(traffic_class);
         }
-        // Ping a node if none has ever responded, because a wrong address would look like a long wait in the queue.
+        // Ping a node if none has ever responded, because a wrong address would look like a long wait in the
+        // queue.
         if traffic_class == TrafficClass::Queued {
             nodes.verify_address();
         }
@@ -227,8 +232,8 @@ struct RetryState {
 }
 
 impl RetryState {
-    /// Records that try `number` failed, and returns the pause before the next try. Fails the request if the error is permanent,
-    /// the time is over, or a retry is unsafe.
+    /// Records that try `number` failed, and returns the pause before the next try. Fails the request if the
+    /// error is permanent, the time is over, or a retry is unsafe.
     fn plan_retry(
         &mut self,
         nodes: &Nodes,
@@ -281,12 +286,13 @@ impl RetryState {
     }
 }
 
-/// Classifies the failure of a try that started at `began`, and updates the client's view of the nodes and the leader.
+/// Classifies the failure of a try that started at `began`, and updates the client's view of the nodes and
+/// the leader.
 pub(crate) fn record_failure(nodes: &Arc<Nodes>, node: &Node, status: Status, began: Instant) -> TryError {
     let metadata = status.metadata().clone();
     let mut try_error = TryError::of_node(&node.address, status);
-    // An ordinary error, or a connection that outlived a keep-alive ping, shows that the cluster is up. `NO_LEADER` only shows
-    // that the address is right.
+    // An ordinary error, or a connection that outlived a keep-alive ping, shows that the cluster is up.
+    // `NO_LEADER` only shows that the address is right.
     let is_cluster_up = !try_error.suggests_outage() || began.elapsed() > PEER_ALIVE_AFTER;
     if is_cluster_up {
         nodes.outage_tracker.record_recovery();
@@ -298,8 +304,8 @@ pub(crate) fn record_failure(nodes: &Arc<Nodes>, node: &Node, status: Status, be
     }
 
     match try_error.verdict() {
-        // Stay with this node after a permanent error, because another node would return it too. Also stay if the node asks for a
-        // later retry, because an overloaded leader is still the leader.
+        // Stay with this node after a permanent error, because another node would return it too. Also stay if
+        // the node asks for a later retry, because an overloaded leader is still the leader.
         RetryVerdict::Final | RetryVerdict::NotExecuted(Some(_)) => {}
         RetryVerdict::NotExecuted(None) | RetryVerdict::Unknown => {
             nodes.mark_failed(node, try_error.is_misconfiguration())

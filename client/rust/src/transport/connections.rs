@@ -18,27 +18,30 @@ use crate::{
     },
 };
 
-/// The interval and the timeout of keep-alive pings. A vanished machine, or a firewall that has dropped the idle connection, is
-/// detected within their sum.
+/// The interval and the timeout of keep-alive pings. A vanished machine, or a firewall that has dropped the
+/// idle connection, is detected within their sum.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// If a connection stays open for longer than this, the peer must speak HTTP/2. Otherwise an unanswered keep-alive ping would
-/// have closed the connection by then.
+/// If a connection stays open for longer than this, the peer must speak HTTP/2. Otherwise an unanswered
+/// keep-alive ping would have closed the connection by then.
 pub(crate) const PEER_ALIVE_AFTER: Duration = Duration::from_millis(9_500);
 
 /// The maximum number of concurrent calls that a node accepts on one connection.
 const CALLS_MAX: usize = 16_384;
 
-/// The HTTP/2 connection window. A large window is safe, because a node sends only responses to this client's calls.
+/// The HTTP/2 connection window. A large window is safe, because a node sends only responses to this client's
+/// calls.
 ///
-/// It must be large because of the h2 library's protection against floods of small frames (RUSTSEC-2026-0258). h2 takes half of
-/// the window as an allowance, and closes the connection when that is spent. Each frame is charged the bytes by which it falls
-/// short of 256, so a frame of 56 bytes costs 200. The charge for a response to a cancelled call is never credited back (h2
-/// 0.4.20), so the allowance is sized for millions of them.
+/// It must be large because of the h2 library's protection against floods of small frames
+/// (RUSTSEC-2026-0258). h2 takes half of the window as an allowance, and closes the connection when that is
+/// spent. Each frame is charged the bytes by which it falls short of 256, so a frame of 56 bytes costs 200.
+/// The charge for a response to a cancelled call is never credited back (h2 0.4.20), so the allowance is
+/// sized for millions of them.
 const WINDOW: u32 = 1 << 30;
 
-/// The connections to one node, and the credentials for requests on them. Each connection is made when it is first needed.
+/// The connections to one node, and the credentials for requests on them. Each connection is made when it is
+/// first needed.
 pub(crate) struct Connections {
     /// Carries requests that may wait in the cluster's queue.
     queued: Channel,
@@ -46,7 +49,8 @@ pub(crate) struct Connections {
     immediate: Channel,
     /// Carries releases, renewals and all other requests.
     control: Channel,
-    /// Finds out whether HTTP/2, HTTP/1.1 or a network proxy reaches the node. `None` for a channel that the user supplied.
+    /// Finds out whether HTTP/2, HTTP/1.1 or a network proxy reaches the node. `None` for a channel that the
+    /// user supplied.
     route: Option<Arc<Route>>,
     security: Arc<Security>,
     session: Arc<Session>,
@@ -60,8 +64,8 @@ impl Connections {
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .initial_connection_window_size(WINDOW)
-            // Responses to cancelled calls are expected. By default, h2 remembers only 50 cancelled calls, and closes the
-            // connection after a thousand responses to calls that it has forgotten.
+            // Responses to cancelled calls are expected. By default, h2 remembers only 50 cancelled calls,
+            // and closes the connection after a thousand responses to calls that it has forgotten.
             .http2_max_concurrent_reset_streams(CALLS_MAX)
             .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)

@@ -1,7 +1,8 @@
 //! Makes gRPC calls to a node that has never responded to this client.
 //!
-//! A tonic channel fails only one call for each failed connection attempt. If packets are dropped, a thousand calls would take a
-//! thousand seconds to fail. So the first connect timeout fails all other unsent calls too.
+//! A tonic channel fails only one call for each failed connection attempt. If packets are dropped, a thousand
+//! calls would take a thousand seconds to fail. So the first connect timeout fails all other unsent calls
+//! too.
 
 use std::{
     future::poll_fn,
@@ -30,8 +31,9 @@ enum Delivery {
     Withheld,
 }
 
-/// Makes the gRPC call, but fails early if another call's attempt to connect to the node times out, which `unreachable` signals.
-/// A call fails early only if its message has not been sent, and the message is then never sent.
+/// Makes the gRPC call, but fails early if another call's attempt to connect to the node times out, which
+/// `unreachable` signals. A call fails early only if its message has not been sent, and the message is then
+/// never sent.
 pub(super) async fn call(
     mut channel: Channel,
     request: Request<Body>,

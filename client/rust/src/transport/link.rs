@@ -23,15 +23,16 @@ use crate::transport::{route::Route, traffic_class::TrafficClass, try_error::STR
 pub(crate) enum Link {
     /// The node is known to speak HTTP/2.
     Http2(Channel),
-    /// The node has not responded yet. The try uses HTTP/2. If that fails, the client tests HTTP/1.1 and a network proxy.
+    /// The node has not responded yet. The try uses HTTP/2. If that fails, the client tests HTTP/1.1 and a
+    /// network proxy.
     Untried(Channel, Arc<Route>),
     /// The node is reachable only over HTTP/1.1.
     Http1(Arc<Route>, TrafficClass),
 }
 
 impl Link {
-    /// Chooses the transport for the next try, from the protocol that is known to reach the node. `channel` is the node's HTTP/2
-    /// channel.
+    /// Chooses the transport for the next try, from the protocol that is known to reach the node. `channel`
+    /// is the node's HTTP/2 channel.
     pub(super) fn over(route: &Arc<Route>, channel: &Channel, traffic_class: TrafficClass) -> Link {
         if route.is_http2() {
             Link::Http2(channel.clone())

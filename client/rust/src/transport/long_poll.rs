@@ -1,5 +1,6 @@
-//! Splits the wait of a unary permit request into *long polls*, because a load balancer takes a request that is silent for a
-//! minute for a dead node. The node ends a poll with a denial, and keeps the request's place for the next try.
+//! Splits the wait of a unary permit request into *long polls*, because a load balancer takes a request that
+//! is silent for a minute for a dead node. The node ends a poll with a denial, and keeps the request's place
+//! for the next try.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use tonic::{Request, Response, Status, metadata::MetadataValue};
 use super::{link::Link, timeouts::TRY_TIMEOUT};
 use crate::duration::from_wire;
 
-/// The bounds of a poll, which is as long as the wait before it. The first polls are short, so that a frozen node costs little.
+/// The bounds of a poll, which is as long as the wait before it. The first polls are short, so that a frozen
+/// node costs little.
 const POLL_MIN: Duration = Duration::from_secs(3);
 const POLL_MAX: Duration = Duration::from_secs(10);
 

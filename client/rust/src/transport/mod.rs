@@ -1,13 +1,16 @@
 //! How calls reach the cluster: to which node, over which connection, and how often they are tried.
 //!
-//! The modules form layers. A module imports only modules that come before it in this list, and `tests/architecture` checks that
-//! they form no cycle.
+//! The modules form layers. A module imports only modules that come before it in this list, and
+//! `tests/architecture` checks that they form no cycle.
 //!
-//! 1. Values and bookkeeping, which send nothing: [`timeouts`], [`traffic_class`], [`rpc_result`], [`try_error`],
-//!    [`retry_budget`], [`security`], [`session`], [`stream_ping`], [`outage`] and [`activity`].
-//! 2. The protocol that reaches a node: [`http1`], [`first_call`], [`probe`], [`network`], [`route`] and [`link`].
+//! 1. Values and bookkeeping, which send nothing: [`timeouts`], [`traffic_class`], [`rpc_result`],
+//!    [`try_error`], [`retry_budget`], [`security`], [`session`], [`stream_ping`], [`outage`] and
+//!    [`activity`].
+//! 2. The protocol that reaches a node: [`http1`], [`first_call`], [`probe`], [`network`], [`route`] and
+//!    [`link`].
 //! 3. The traffic to one node: its [`connections`], and the streams that [`multiplex`] opens on them.
-//! 4. The choice of node: [`nodes`] follows the leader, and [`silent_leader`] notices that it has been replaced.
+//! 4. The choice of node: [`nodes`] follows the leader, and [`silent_leader`] notices that it has been
+//!    replaced.
 //! 5. One request with all its tries: [`long_poll`] and [`attempt`].
 
 mod activity;

@@ -29,8 +29,9 @@ pub(crate) struct Network {
     pub(super) direct: Http1,
     /// The HTTP/1.1 connections that go through a network proxy.
     pub(super) proxied: Http1,
-    /// Whether the first response from a node came directly or through a network proxy (`HTTP_PROXY`). Once a node has responded
-    /// directly, the client never tries the proxy, because many proxies cannot reach internal addresses.
+    /// Whether the first response from a node came directly or through a network proxy (`HTTP_PROXY`). Once a
+    /// node has responded directly, the client never tries the proxy, because many proxies cannot reach
+    /// internal addresses.
     reach: OnceLock<Reach>,
 }
 
@@ -56,7 +57,8 @@ impl Network {
         }
     }
 
-    /// Records whether a node was reached directly or through a network proxy. Only the first record has an effect.
+    /// Records whether a node was reached directly or through a network proxy. Only the first record has an
+    /// effect.
     pub(super) fn record_reach(&self, reach: Reach) {
         self.reach.get_or_init(|| reach);
     }
@@ -66,7 +68,8 @@ impl Network {
         self.reach.get() == Some(&Reach::Proxy) && self.has_proxy(node)
     }
 
-    /// Whether to try reaching this node through a network proxy: one is configured for it, and no node has responded yet.
+    /// Whether to try reaching this node through a network proxy: one is configured for it, and no node has
+    /// responded yet.
     pub(super) fn may_need_proxy(&self, node: &Uri) -> bool {
         self.reach.get().is_none() && self.has_proxy(node)
     }
@@ -76,7 +79,8 @@ impl Network {
     }
 }
 
-/// Whether the node has a loopback address. Such a node is never proxied, because the address would mean the proxy's own machine.
+/// Whether the node has a loopback address. Such a node is never proxied, because the address would mean the
+/// proxy's own machine.
 fn is_loopback(node: &Uri) -> bool {
     let host = node.host().unwrap_or_default().trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())

@@ -1,7 +1,7 @@
 //! Chooses the node for each try: the leader if it is known, otherwise the configured nodes in turn.
 //!
-//! Responses name the leader, and [`Nodes::pick`] returns that node until [`Nodes::mark_failed`] is called for it. A failed node is
-//! avoided until it answers a background ping, unless all nodes have failed.
+//! Responses name the leader, and [`Nodes::pick`] returns that node until [`Nodes::mark_failed`] is called
+//! for it. A failed node is avoided until it answers a background ping, unless all nodes have failed.
 
 use std::{
     fmt,
@@ -40,8 +40,8 @@ use crate::{
 const HTTP: &str = "http://";
 const HTTPS: &str = "https://";
 
-/// How long a failed node is avoided before it is pinged, if another node is available. This is needed because followers keep
-/// naming a dead leader until they notice its failure.
+/// How long a failed node is avoided before it is pinged, if another node is available. This is needed
+/// because followers keep naming a dead leader until they notice its failure.
 const AVOID_FOR: Duration = Duration::from_secs(5);
 
 /// The timeout of a ping that checks whether a node responds.
@@ -69,23 +69,23 @@ pub(crate) struct Nodes {
     pub(crate) outage_tracker: OutageTracker,
     /// The highest Raft term that any node has named, or 0.
     term: AtomicU64,
-    /// When the leader stops responding, the client asks another node who leads now. This counter selects that node from
-    /// `other_nodes`. The lock allows one such request at a time.
+    /// When the leader stops responding, the client asks another node who leads now. This counter selects
+    /// that node from `other_nodes`. The lock allows one such request at a time.
     pub(super) leader_lookup_index: tokio::sync::Mutex<usize>,
 }
 
 #[derive(Default)]
 struct NodeChoice {
     leader: Option<Node>,
-    /// The index of the configured node to try when no leader is known. If that node has failed, the client tries the nodes after
-    /// it.
+    /// The index of the configured node to try when no leader is known. If that node has failed, the client
+    /// tries the nodes after it.
     next_index: usize,
     failed: Vec<FailedNode>,
 }
 
-/// A node that failed, and that gets no real requests until it responds to a ping. It may stay unreachable forever, because a
-/// leader can advertise an address that only other nodes can reach. The client sends the ping in the background, when it would
-/// otherwise choose this node and the time `next_ping_at` has passed.
+/// A node that failed, and that gets no real requests until it responds to a ping. It may stay unreachable
+/// forever, because a leader can advertise an address that only other nodes can reach. The client sends the
+/// ping in the background, when it would otherwise choose this node and the time `next_ping_at` has passed.
 struct FailedNode {
     address: Arc<str>,
     next_ping_at: Instant,
@@ -132,7 +132,8 @@ impl Nodes {
         }
     }
 
-    /// Chooses the node for the next try. Also starts pings to failed nodes that have been avoided for long enough.
+    /// Chooses the node for the next try. Also starts pings to failed nodes that have been avoided for long
+    /// enough.
     pub(crate) fn pick(self: &Arc<Nodes>) -> Node {
         let mut choice = self.choice.lock();
         if let Some(leader) = &choice.leader {
@@ -156,7 +157,8 @@ impl Nodes {
         self.follow_leader_hint(metadata);
     }
 
-    /// Switches to the leader that a response's metadata names. If that node failed earlier, it must first respond to a ping.
+    /// Switches to the leader that a response's metadata names. If that node failed earlier, it must first
+    /// respond to a ping.
     pub(crate) fn follow_leader_hint(self: &Arc<Nodes>, metadata: &MetadataMap) {
         self.note_term(term_in(metadata));
         if let Some(hint) = metadata.get("tollgate-leader").and_then(|hint| hint.to_str().ok()) {
@@ -164,7 +166,8 @@ impl Nodes {
         }
     }
 
-    /// Switches from a `silent` node to the newly elected leader at `address`, which is empty if the nodes do not redirect clients.
+    /// Switches from a `silent` node to the newly elected leader at `address`, which is empty if the nodes do
+    /// not redirect clients.
     pub(super) fn replace_silent_leader(self: &Arc<Nodes>, silent: &Node, address: &str) {
         self.mark_unavailable(silent);
         self.follow(address);
@@ -193,7 +196,8 @@ impl Nodes {
         self.configured[position.map_or(0, |position| position + 1) % self.configured.len()].clone()
     }
 
-    /// Makes the node at `leader_address` the leader. If that node has failed, at most a ping is sent to it instead.
+    /// Makes the node at `leader_address` the leader. If that node has failed, at most a ping is sent to it
+    /// instead.
     fn follow(self: &Arc<Nodes>, leader_address: &str) {
         if !self.follows_leader {
             return;
@@ -204,7 +208,8 @@ impl Nodes {
         }
 
         let configured = self.configured.iter().find(|node| *node.address == *leader_address).cloned();
-        // Ignore a hint that is not a valid address. That is harmless, because every node forwards requests to the leader.
+        // Ignore a hint that is not a valid address. That is harmless, because every node forwards requests
+        // to the leader.
         let Some(leader) = configured.or_else(|| Node::new(leader_address, self.scheme, &self.network).ok())
         else {
             return;
@@ -236,8 +241,8 @@ impl Nodes {
         self.mark_failed(node, is_misconfigured);
     }
 
-    /// Marks `node` as failed, replacing any earlier record of a failure, and switches to another node. `is_misconfigured` says
-    /// that the client's settings caused the failure, such as a wrong port.
+    /// Marks `node` as failed, replacing any earlier record of a failure, and switches to another node.
+    /// `is_misconfigured` says that the client's settings caused the failure, such as a wrong port.
     pub(crate) fn mark_failed(&self, node: &Node, is_misconfigured: bool) {
         let mut choice = self.choice.lock();
         choice.forget_failure(&node.address);
@@ -260,8 +265,9 @@ impl Nodes {
         self.configured.iter().all(is_misconfigured)
     }
 
-    /// Checks the configured address with a ping, if no node has responded to this client yet. Without the ping, the client could
-    /// not tell whether its first request is waiting in the cluster's queue or was sent to a wrong address.
+    /// Checks the configured address with a ping, if no node has responded to this client yet. Without the
+    /// ping, the client could not tell whether its first request is waiting in the cluster's queue or was
+    /// sent to a wrong address.
     pub(crate) fn verify_address(self: &Arc<Nodes>) {
         if !self.outage_tracker.claim_initial_ping() {
             return;
@@ -294,7 +300,8 @@ impl Nodes {
     async fn ping_failed_node(self: Arc<Nodes>, node: Node) {
         let has_responded = match node.ping().await {
             Ok(_) => true,
-            // A failed connection or a timeout has one of these codes. Any other error, such as a rejected token, is a response.
+            // A failed connection or a timeout has one of these codes. Any other error, such as a rejected
+            // token, is a response.
             Err(status) => !matches!(
                 status.code(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
@@ -334,8 +341,8 @@ impl NodeChoice {
         self.failed.retain(|failed| *failed.address != *address);
     }
 
-    /// Whether a failed node has been avoided for long enough to ping it again. If so, postpones the next ping, so that only this
-    /// caller sends one.
+    /// Whether a failed node has been avoided for long enough to ping it again. If so, postpones the next
+    /// ping, so that only this caller sends one.
     fn claim_ping(&mut self, address: &str) -> bool {
         let is_due =
             self.failed.iter().any(|node| *node.address == *address && node.next_ping_at <= Instant::now());
@@ -356,7 +363,8 @@ impl NodeChoice {
 }
 
 impl Node {
-    /// Parses a node's address. `default_scheme` is the scheme, `http` or `https`, for an address that has none.
+    /// Parses a node's address. `default_scheme` is the scheme, `http` or `https`, for an address that has
+    /// none.
     fn new(given: &str, default_scheme: &str, network: &Arc<Network>) -> Result<Node, Error> {
         let invalid = || {
             // The part before an @ may be a password, so the error omits it.

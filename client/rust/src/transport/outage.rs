@@ -1,5 +1,5 @@
-//! Logs a warning when no node responds. Without it, a wrong address would look like a hanging program, because the client
-//! retries for as long as a request may wait.
+//! Logs a warning when no node responds. Without it, a wrong address would look like a hanging program,
+//! because the client retries for as long as a request may wait.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::clock::SleepAwareInstant;
 /// The client logs a warning when no node has responded for this long. Most failovers take less time.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a request is retried if no node has ever responded to this client. The nodes may be starting, or their addresses may
-/// be wrong.
+/// How long a request is retried if no node has ever responded to this client. The nodes may be starting, or
+/// their addresses may be wrong.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// If a new client's first request gets no response for this long, the client pings a node to check that the address is right.
-/// Most requests get a response sooner, and need no ping.
+/// If a new client's first request gets no response for this long, the client pings a node to check that the
+/// address is right. Most requests get a response sooner, and need no ping.
 pub(crate) const INITIAL_PING_AFTER: Duration = Duration::from_millis(500);
 
 /// Tracks whether any node has ever responded, and how long the current outage has lasted.
@@ -49,13 +49,14 @@ impl OutageTracker {
         *self.0.lock() = OutageState { has_responded: true, ..OutageState::default() };
     }
 
-    /// Records that a node has responded, even if only with `NO_LEADER`. This proves that the address is right, but does not
-    /// end the outage.
+    /// Records that a node has responded, even if only with `NO_LEADER`. This proves that the address is
+    /// right, but does not end the outage.
     pub(crate) fn record_response(&self) {
         self.0.lock().has_responded = true;
     }
 
-    /// Whether the caller should ping a node to check the address. Among concurrent callers, only one gets `true`.
+    /// Whether the caller should ping a node to check the address. Among concurrent callers, only one gets
+    /// `true`.
     pub(crate) fn claim_initial_ping(&self) -> bool {
         let mut state = self.0.lock();
         let is_ping_due = !state.has_responded
@@ -71,8 +72,8 @@ impl OutageTracker {
         !self.0.lock().has_responded
     }
 
-    /// When to give up on a request that began at `requested_at`. Normally this is its `deadline`. If no node has ever
-    /// responded, the addresses may be wrong, so the request gets at most `FIRST_CONTACT_TIMEOUT`.
+    /// When to give up on a request that began at `requested_at`. Normally this is its `deadline`. If no node
+    /// has ever responded, the addresses may be wrong, so the request gets at most `FIRST_CONTACT_TIMEOUT`.
     pub(crate) fn give_up_at(&self, requested_at: SleepAwareInstant, deadline: Instant) -> Instant {
         if self.has_never_responded() {
             deadline.min(requested_at.instant() + FIRST_CONTACT_TIMEOUT)
@@ -81,8 +82,9 @@ impl OutageTracker {
         }
     }
 
-    /// Records that a try got no response from the cluster, and logs one warning once the outage has lasted for `WARN_AFTER`.
-    /// Returns whether it logged the warning now. The warning says how much time is left until the request's `deadline`.
+    /// Records that a try got no response from the cluster, and logs one warning once the outage has lasted
+    /// for `WARN_AFTER`. Returns whether it logged the warning now. The warning says how much time is left
+    /// until the request's `deadline`.
     pub(crate) fn record_failure(&self, why: &str, deadline: Instant) -> bool {
         let mut state = self.0.lock();
         if matches!(state.outage, Outage::None) {

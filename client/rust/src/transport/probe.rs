@@ -19,8 +19,8 @@ use crate::transport::{
     traffic_class::TrafficClass,
 };
 
-/// Substrings of the errors from h2, tonic and rustls for a peer that does not speak HTTP/2. These errors can be recognised only
-/// by their text.
+/// Substrings of the errors from h2, tonic and rustls for a peer that does not speak HTTP/2. These errors can
+/// be recognised only by their text.
 const NOT_HTTP2: [&str; 3] = ["frame with invalid size", "H2NotNegotiated", "NoApplicationProtocol"];
 
 /// How a call over HTTP/2 ended.
@@ -82,7 +82,8 @@ pub(super) async fn over_http2(endpoint: &Endpoint) -> Http2Outcome {
     timeout(TRY_TIMEOUT, probing).await.map_or(Http2Outcome::Unavailable, |result| Http2Outcome::of(&result))
 }
 
-/// Sends a test request to the node over HTTP/1.1. Its short `grpc-timeout` makes a node without a leader respond immediately.
+/// Sends a test request to the node over HTTP/1.1. Its short `grpc-timeout` makes a node without a leader
+/// respond immediately.
 pub(super) async fn over_http1(http1: &Http1, node: &Uri) -> Result<Response<Bytes>, StdError> {
     let mut request = request();
     request.headers_mut().insert("grpc-timeout", http::HeaderValue::from_static("100m"));
@@ -98,8 +99,9 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     iter::successors(Some(error), |cause| (*cause).source())
 }
 
-/// The read-only request that tests whether a node is reachable. It omits the client's token, which an untested network proxy
-/// should not see. An authentication error shows just as well that a node has responded.
+/// The read-only request that tests whether a node is reachable. It omits the client's token, which an
+/// untested network proxy should not see. An authentication error shows just as well that a node has
+/// responded.
 fn request() -> Request<Body> {
     // An empty gRPC message is only its prefix: a compression flag of 0, and a length of 0 in four bytes.
     let empty_message = Body::new(Full::new(Bytes::from_static(&[0; 5])));

@@ -1,7 +1,7 @@
 //! How long a request to the cluster may take, and whether it may be retried.
 //!
-//! For example, a permit request that may wait for 60 s and has a deadline of 10 s ends after 70 s. On a stream, its first try
-//! times out after 63 s: the wait in the queue, plus [`TRY_TIMEOUT`].
+//! For example, a permit request that may wait for 60 s and has a deadline of 10 s ends after 70 s. On a
+//! stream, its first try times out after 63 s: the wait in the queue, plus [`TRY_TIMEOUT`].
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use crate::{
 /// The maximum deadline of a request to the cluster. Longer deadlines are shortened to this.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(3_600);
 
-/// The backoff between tries. It starts short for a quick failover, and grows to limit the load during a long outage. Jitter is
-/// only ever added.
+/// The backoff between tries. It starts short for a quick failover, and grows to limit the load during a long
+/// outage. Jitter is only ever added.
 pub(crate) const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_millis(10))
     .with_max_delay(Duration::from_millis(500))
@@ -26,12 +26,13 @@ pub(crate) const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .without_max_times()
     .with_jitter();
 
-/// The backoff for background requests once an outage outlasts a failover. It keeps clients with many pending releases from
-/// flooding the cluster when it recovers.
+/// The backoff for background requests once an outage outlasts a failover. It keeps clients with many pending
+/// releases from flooding the cluster when it recovers.
 const BACKOFF_IN_BACKGROUND: ExponentialBuilder =
     BACKOFF.with_min_delay(Duration::from_millis(500)).with_max_delay(Duration::from_secs(5));
 
-/// Whether a request to the cluster may be retried after a try whose response was lost, and which may have taken effect.
+/// Whether a request to the cluster may be retried after a try whose response was lost, and which may have
+/// taken effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
     /// Always retry, because the request has an id or is idempotent.
@@ -72,26 +73,30 @@ impl RetryBudget {
         }
     }
 
-    /// The deadline and retry policy for a background request that has already been failing for longer than a failover takes.
+    /// The deadline and retry policy for a background request that has already been failing for longer than a
+    /// failover takes.
     pub(crate) fn during_outage(deadline: Duration) -> RetryBudget {
         RetryBudget { backoff: BACKOFF_IN_BACKGROUND, ..RetryBudget::immediate(deadline, Repeat::Always) }
     }
 
-    /// The deadline and retry policy for a permit request that may wait in the server's queue for the duration `wait`.
+    /// The deadline and retry policy for a permit request that may wait in the server's queue for the
+    /// duration `wait`.
     pub(crate) fn for_acquire(wait: Duration, deadline: Duration) -> RetryBudget {
         let traffic_class = if wait.is_zero() { TrafficClass::Immediate } else { TrafficClass::Queued };
         RetryBudget { wait, traffic_class, ..RetryBudget::immediate(deadline, Repeat::Always) }
     }
 
-    /// The deadline and retry policy for a read that takes long to compute. A timeout per try would mistake the slow response for
-    /// a hanging node, so the read gets the whole deadline, and keep-alive pings detect a dead node.
+    /// The deadline and retry policy for a read that takes long to compute. A timeout per try would mistake
+    /// the slow response for a hanging node, so the read gets the whole deadline, and keep-alive pings detect
+    /// a dead node.
     pub(crate) fn for_slow_read(deadline: Duration) -> RetryBudget {
         // Treat the whole time as a wait in the queue, because such a wait extends the timeout of a try.
         let wait = deadline;
         RetryBudget { repeat: Repeat::ReadOnly, ..RetryBudget::for_acquire(wait, Duration::ZERO) }
     }
 
-    /// Fails if the request would have no time at all: both its deadline and its maximum wait in the queue are zero.
+    /// Fails if the request would have no time at all: both its deadline and its maximum wait in the queue
+    /// are zero.
     pub(crate) fn check(self) -> Result<(), RpcFailure> {
         if self.deadline.is_zero() && self.wait.is_zero() {
             Err(RpcFailure {

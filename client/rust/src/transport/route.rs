@@ -1,7 +1,9 @@
-//! Finds a way to reach one node: HTTP/2 if it works, otherwise HTTP/1.1, otherwise a network proxy (`HTTP_PROXY`).
+//! Finds a way to reach one node: HTTP/2 if it works, otherwise HTTP/1.1, otherwise a network proxy
+//! (`HTTP_PROXY`).
 //!
-//! Calls use HTTP/2 at first. If a call fails before the node has ever responded, probes look for another route, which the call's
-//! next try uses. This module never resends a call, so an unknown outcome is still reported as unknown.
+//! Calls use HTTP/2 at first. If a call fails before the node has ever responded, probes look for another
+//! route, which the call's next try uses. This module never resends a call, so an unknown outcome is still
+//! reported as unknown.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -30,12 +32,12 @@ use crate::transport::{
     traffic_class::TrafficClass,
 };
 
-/// When a call to a node fails, the client sends test requests to find another way to reach the node, such as HTTP/1.1 or a
-/// network proxy. The failed call waits this long for their result. The wait is short, because the node may just be down and
-/// there are other nodes to try.
+/// When a call to a node fails, the client sends test requests to find another way to reach the node, such as
+/// HTTP/1.1 or a network proxy. The failed call waits this long for their result. The wait is short, because
+/// the node may just be down and there are other nodes to try.
 ///
-/// If a failed attempt to connect took longer than this, the call waits for as long as that attempt took. Retrying sooner would
-/// probably fail again, and later requests would overtake the call.
+/// If a failed attempt to connect took longer than this, the call waits for as long as that attempt took.
+/// Retrying sooner would probably fail again, and later requests would overtake the call.
 const PROBES_AWAITED_FOR: Duration = Duration::from_millis(100);
 
 /// The protocol that reaches a node, and the state of the search for it.
@@ -46,7 +48,8 @@ pub(crate) struct Route {
     version: OnceLock<Version>,
     /// Locked while test requests are checking which protocol reaches the node.
     searching: Arc<tokio::sync::Mutex<()>>,
-    /// Notified when an attempt to connect to the node times out. All other calls that wait for the connection then fail too.
+    /// Notified when an attempt to connect to the node times out. All other calls that wait for the
+    /// connection then fail too.
     unreachable: Notify,
     /// Why the last test request through the network proxy failed, for use in error messages.
     proxy_failure: Mutex<Option<String>>,
@@ -95,23 +98,28 @@ impl Route {
             self.unreachable.notify_waiters();
         }
 
-        // After a failure, search for another route. The search continues even if this call stops waiting for it.
+        // After a failure, search for another route. The search continues even if this call stops waiting for
+        // it.
         match outcome {
             Http2Outcome::Grpc => self.choose_http2(),
-            // The peer does not speak HTTP/2, or has rejected the call with an HTTP error. The call was not executed.
+            // The peer does not speak HTTP/2, or has rejected the call with an HTTP error. The call was not
+            // executed.
             Http2Outcome::Unsupported | Http2Outcome::Rejected => {
                 self.search(outcome).await;
                 if self.is_http1() {
-                    // A `ConnectError` tells the retry loop that the call was not executed, so that it retries over HTTP/1.1.
+                    // A `ConnectError` tells the retry loop that the call was not executed, so that it
+                    // retries over HTTP/1.1.
                     return Err(ConnectError("HTTP/2 does not reach it".into()).into());
                 }
             }
-            // A direct connection for HTTP/1.1 would fail too, so without a network proxy there is nothing to try.
+            // A direct connection for HTTP/1.1 would fail too, so without a network proxy there is nothing to
+            // try.
             Http2Outcome::Unconnected if !self.may_need_proxy() => {}
             Http2Outcome::Unconnected => {
                 let _ = timeout(probe_wait, self.search(outcome)).await;
             }
-            // The call may have been executed, as after a broken connection or a timeout, so its result stands.
+            // The call may have been executed, as after a broken connection or a timeout, so its result
+            // stands.
             Http2Outcome::Broken | Http2Outcome::Unavailable => {
                 let _ = timeout(PROBES_AWAITED_FOR, self.search(outcome)).await;
             }
@@ -123,7 +131,8 @@ impl Route {
         }
     }
 
-    /// Extends the error of a direct connection with the network proxy's failure, if the proxy has failed too.
+    /// Extends the error of a direct connection with the network proxy's failure, if the proxy has failed
+    /// too.
     fn with_proxy_failure(&self, error: StdError) -> StdError {
         if self.may_need_proxy()
             && let Some(proxy_failure) = &*self.proxy_failure.lock()
@@ -155,8 +164,8 @@ impl Route {
         self.network.record_reach(Reach::Direct);
     }
 
-    /// Starts the test requests that find out how to reach the node, unless another call already has, and waits for them. They
-    /// continue if this call is cancelled.
+    /// Starts the test requests that find out how to reach the node, unless another call already has, and
+    /// waits for them. They continue if this call is cancelled.
     async fn search(self: &Arc<Route>, failure: Http2Outcome) {
         // The task holds the lock for the whole search.
         if let Ok(searching) = self.searching.clone().try_lock_owned() {
@@ -176,13 +185,14 @@ impl Route {
         drop(self.searching.lock().await);
     }
 
-    /// Finds out whether to use HTTP/2 or HTTP/1.1 for direct connections to the node. It first checks over HTTP/1.1 that the
-    /// node is up, then tests HTTP/2 again. It chooses HTTP/1.1 only if HTTP/2 still fails, because the earlier failure may just
-    /// mean that the node was down.
+    /// Finds out whether to use HTTP/2 or HTTP/1.1 for direct connections to the node. It first checks over
+    /// HTTP/1.1 that the node is up, then tests HTTP/2 again. It chooses HTTP/1.1 only if HTTP/2 still fails,
+    /// because the earlier failure may just mean that the node was down.
     async fn probe_directly(&self, failure: Http2Outcome) {
         let Ok(response) = probe::over_http1(&self.network.direct, self.endpoint.uri()).await else {
-            // Both versions failed. Over TLS, the real cause may be a bad certificate, which goes unnoticed if the peer rejects
-            // HTTP/2 first. Switch to HTTP/1.1, so that the next call reports the certificate error.
+            // Both versions failed. Over TLS, the real cause may be a bad certificate, which goes unnoticed
+            // if the peer rejects HTTP/2 first. Switch to HTTP/1.1, so that the next call reports the
+            // certificate error.
             if failure == Http2Outcome::Unsupported && self.is_encrypted() {
                 self.version.get_or_init(|| Version::Http1);
             }
@@ -220,7 +230,8 @@ impl Route {
         Some(Version::Http1)
     }
 
-    /// Tests whether the network proxy reaches the node. Records either that the proxy works, or its error for later messages.
+    /// Tests whether the network proxy reaches the node. Records either that the proxy works, or its error
+    /// for later messages.
     async fn probe_proxy(&self) {
         let node = self.endpoint.uri();
         let failure = match probe::over_http1(&self.network.proxied, node).await {

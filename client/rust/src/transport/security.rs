@@ -33,7 +33,8 @@ pub(crate) struct Security {
     pub(crate) authorities: Option<Vec<u8>>,
     pub(crate) identity: Option<ClientCertificate>,
     pub(crate) token: Token,
-    /// The TLS configuration for HTTP/1.1. It is built on first use, because loading the system's authorities is slow.
+    /// The TLS configuration for HTTP/1.1. It is built on first use, because loading the system's authorities
+    /// is slow.
     tls_for_http1: OnceLock<Arc<ClientConfig>>,
 }
 
@@ -123,8 +124,8 @@ impl Security {
         Ok(self.tls_for_http1.get_or_init(|| Arc::new(config)).clone())
     }
 
-    /// Checks that the token can be read and sent as a header. Otherwise requests would silently omit it, and fail with a
-    /// misleading error.
+    /// Checks that the token can be read and sent as a header. Otherwise requests would silently omit it, and
+    /// fail with a misleading error.
     pub(crate) fn check_token(&self) -> Result<(), Error> {
         if let Token::File { path, .. } = &self.token {
             let unreadable = |error| Error::invalid("token_file", format!("{}: {error}", path.display()));
@@ -174,7 +175,8 @@ pub(crate) fn check_sendable(token: &str) -> Result<(), Error> {
     }
 }
 
-/// Puts a token into the request's `authorization` header. Does nothing if the token fails [`check_sendable`].
+/// Puts a token into the request's `authorization` header. Does nothing if the token fails
+/// [`check_sendable`].
 pub(crate) fn set_bearer_token<T>(request: &mut Request<T>, token: &str) {
     if let Ok(mut value) = MetadataValue::<Ascii>::try_from(format!("Bearer {token}")) {
         // This keeps the token out of HTTP/2 debug logs.

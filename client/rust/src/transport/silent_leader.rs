@@ -1,8 +1,9 @@
 //! Notices that the cluster has replaced a leader that has gone silent, long before a keep-alive ping would.
 //!
-//! Silence alone proves nothing, because a healthy leader also sends nothing while a request waits in its queue. So while a node
-//! has open (unanswered) requests and sends nothing, the client asks another node who the leader is. If a different node leads in
-//! a later Raft term, the client fails the open requests, and their retries go to the new leader.
+//! Silence alone proves nothing, because a healthy leader also sends nothing while a request waits in its
+//! queue. So while a node has open (unanswered) requests and sends nothing, the client asks another node who
+//! the leader is. If a different node leads in a later Raft term, the client fails the open requests, and
+//! their retries go to the new leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +24,8 @@ const SILENT_FOR: Duration = Duration::from_secs(1);
 /// The interval between questions while the silence lasts, and the timeout of each.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Tells a request that another leader has replaced its node. It counts as an open request of that node until it is dropped.
+/// Tells a request that another leader has replaced its node. It counts as an open request of that node until
+/// it is dropped.
 pub(crate) struct LeaderWatch<'a> {
     nodes: &'a Nodes,
     node: &'a Node,
@@ -31,7 +33,8 @@ pub(crate) struct LeaderWatch<'a> {
 }
 
 impl<'a> LeaderWatch<'a> {
-    /// Registers an open request. Spawns the node's `watch` task if it is not running and there is another node to ask.
+    /// Registers an open request. Spawns the node's `watch` task if it is not running and there is another
+    /// node to ask.
     pub(crate) fn new(nodes: &'a Arc<Nodes>, node: &'a Node) -> LeaderWatch<'a> {
         let mut state = node.activity();
         state.open_requests += 1;
@@ -73,7 +76,8 @@ impl Drop for LeaderWatch<'_> {
     }
 }
 
-/// Polls other nodes for a new leader whenever `node` has been silent for `SILENT_FOR`. Ends when `node` has no open requests.
+/// Polls other nodes for a new leader whenever `node` has been silent for `SILENT_FOR`. Ends when `node` has
+/// no open requests.
 async fn watch(nodes: Arc<Nodes>, node: Node) {
     let mut next_check_at = Instant::now() + SILENT_FOR;
     loop {
@@ -94,7 +98,8 @@ async fn watch(nodes: Arc<Nodes>, node: Node) {
     }
 }
 
-/// Asks another node for its leader. If that node fails or knows none, the next question goes to the node after it.
+/// Asks another node for its leader. If that node fails or knows none, the next question goes to the node
+/// after it.
 async fn ask_another_node_for_leader(nodes: &Nodes, silent: &Node) -> Option<GetLeaderResponse> {
     // Hold the lock until the response arrives, so that the client asks only one node at a time.
     let mut next_to_ask = nodes.leader_lookup_index.lock().await;

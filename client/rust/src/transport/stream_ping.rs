@@ -1,5 +1,6 @@
-//! Pings on a permit stream. A load balancer answers HTTP/2 pings itself, so they neither reveal a frozen node nor keep the
-//! balancer from ending a silent stream. A call with only an id does both, because every node answers it at once.
+//! Pings on a permit stream. A load balancer answers HTTP/2 pings itself, so they neither reveal a frozen
+//! node nor keep the balancer from ending a silent stream. A call with only an id does both, because every
+//! node answers it at once.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Classifies errors from nodes and from the network, and decides whether to retry and which `Error` to return.
+//! Classifies errors from nodes and from the network, and decides whether to retry and which `Error` to
+//! return.
 
 use std::{collections::HashMap, error, iter, time::Duration};
 
@@ -48,7 +49,8 @@ pub(crate) enum RetryVerdict {
 }
 
 impl TryError {
-    /// Classifies a failed call to the node at `address`. The status may come from the node or from the network.
+    /// Classifies a failed call to the node at `address`. The status may come from the node or from the
+    /// network.
     pub(crate) fn of_node(address: &str, status: Status) -> TryError {
         TryError::new(Some(address), status)
     }
@@ -88,9 +90,9 @@ impl TryError {
         }
     }
 
-    /// Treats the error as a sign of a wrong address. Called if no node has ever responded to this client. `UNIMPLEMENTED` then
-    /// means that the address belongs to another gRPC service, and becomes permanent. Other errors get a hint to check the
-    /// addresses.
+    /// Treats the error as a sign of a wrong address. Called if no node has ever responded to this client.
+    /// `UNIMPLEMENTED` then means that the address belongs to another gRPC service, and becomes permanent.
+    /// Other errors get a hint to check the addresses.
     pub(crate) fn suspect_wrong_address(&mut self) {
         if self.is_from_node() {
             return;
@@ -113,7 +115,8 @@ impl TryError {
         self.is_permanent = true;
     }
 
-    /// Whether the error came from a node, rather than from the network or an intermediary such as a load balancer.
+    /// Whether the error came from a node, rather than from the network or an intermediary such as a load
+    /// balancer.
     pub(crate) fn is_from_node(&self) -> bool {
         !self.reason.is_empty()
     }
@@ -123,7 +126,8 @@ impl TryError {
         self.reason == "NO_LEADER"
     }
 
-    /// Whether the error suggests that the cluster is unavailable: the node did not respond, or knows no leader.
+    /// Whether the error suggests that the cluster is unavailable: the node did not respond, or knows no
+    /// leader.
     pub(crate) fn suggests_outage(&self) -> bool {
         !self.is_from_node() || self.is_without_leader()
     }
@@ -148,9 +152,9 @@ impl TryError {
             return RetryVerdict::NotExecuted(None);
         }
         match self.status.code() {
-            // The connection was closed with the HTTP/2 error ENHANCE_YOUR_CALM (too much load). That fails every call on the
-            // connection, so this call may have been executed, and a retry may succeed. A `source` shows that the status was made
-            // from a transport error.
+            // The connection was closed with the HTTP/2 error ENHANCE_YOUR_CALM (too much load). That fails
+            // every call on the connection, so this call may have been executed, and a retry may succeed. A
+            // `source` shows that the status was made from a transport error.
             Code::ResourceExhausted if error::Error::source(&self.status).is_some() => RetryVerdict::Unknown,
             // tonic and hyper use these codes for broken connections and deadlines.
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal | Code::Unknown => {
@@ -165,8 +169,8 @@ impl TryError {
         &self.message
     }
 
-    /// Converts this failed try to the error for the caller, when no retry follows. Pass `had_no_effect = true` if the cluster cannot
-    /// have executed any try of the request.
+    /// Converts this failed try to the error for the caller, when no retry follows. Pass
+    /// `had_no_effect = true` if the cluster cannot have executed any try of the request.
     pub(crate) fn into_error(self, had_no_effect: bool) -> Error {
         let message = self.message.clone();
         match self.verdict() {
@@ -209,7 +213,8 @@ impl From<v1::CallError> for TryError {
     }
 }
 
-/// Converts the error of one call in a stream or batch to the gRPC status that a unary call would have returned.
+/// Converts the error of one call in a stream or batch to the gRPC status that a unary call would have
+/// returned.
 pub(super) fn status_of(error: v1::CallError) -> Status {
     let mut details = ErrorDetails::with_error_info(&error.reason, "tollgate", HashMap::new());
     if !error.field.is_empty() {
@@ -239,8 +244,8 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn error::Error + 'static)
     iter::successors(error::Error::source(status), |cause| cause.source())
 }
 
-/// Substrings of TLS and HTTP/2 errors that indicate a misconfiguration, each with its fix. These errors can be recognised only
-/// by their text.
+/// Substrings of TLS and HTTP/2 errors that indicate a misconfiguration, each with its fix. These errors can
+/// be recognised only by their text.
 const MISCONFIGURATIONS: [(&str, Misconfiguration); 9] = [
     ("INADEQUATE_SECURITY", fix(NODES_VARIABLE, "the node speaks TLS: let its address begin with https://")),
     (

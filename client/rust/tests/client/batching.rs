@@ -1,4 +1,5 @@
-//! Tests `Batcher`, which collects records and sends them to the vendor in batches, with one permit per batch. Time is paused.
+//! Tests `Batcher`, which collects records and sends them to the vendor in batches, with one permit per
+//! batch. Time is paused.
 
 use std::{sync::Arc, time::Duration};
 

@@ -41,7 +41,8 @@ fn grant_expiring_permits(node: &FakeNode, use_within: Duration) {
     });
 }
 
-/// Spawns a task that requests a permit. The node holds the response until the task waits for it, which avoids a race.
+/// Spawns a task that requests a permit. The node holds the response until the task waits for it, which
+/// avoids a race.
 async fn spawn_acquire(client: &Client, node: &FakeNode) -> JoinHandle<Result<Permit, Error>> {
     node.state().queues_requests = true;
     let acquiring = tokio::spawn(client.acquire("r").wait_up_to(60 * SECOND).into_future());

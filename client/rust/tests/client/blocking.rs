@@ -1,4 +1,5 @@
-//! Tests the `blocking` module, through which synchronous programs use the client. The fake node runs on its own runtime.
+//! Tests the `blocking` module, through which synchronous programs use the client. The fake node runs on its
+//! own runtime.
 
 use std::time::Duration;
 

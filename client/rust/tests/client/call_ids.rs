@@ -1,5 +1,6 @@
-//! Tests call ids. The client reports the same id with each failed try of a vendor call, so that the cluster can tell one call
-//! that keeps failing from many failing calls. The cluster can then blame the call itself, which stops its retries.
+//! Tests call ids. The client reports the same id with each failed try of a vendor call, so that the cluster
+//! can tell one call that keeps failing from many failing calls. The cluster can then blame the call itself,
+//! which stops its retries.
 
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ async fn the_tower_layer_gives_equal_requests_the_same_call_id() {
     let layer = PermitLayer::new(CallRules::new(limiter(&node).retries(Retries::none()), "hubspot/acme"));
     let service = layer.layer(service_fn(async |_: http::Request<String>| Ok::<_, Answer>(Answer::new(504))));
 
-    // The id is a hash of the request, but bodies above 64 KiB are not hashed. So only the first two requests share an id.
+    // The id is a hash of the request, but bodies above 64 KiB are not hashed. So only the first two requests
+    // share an id.
     let large = "x".repeat((64 << 10) + 1);
     for (url, body) in [("/a", "1"), ("/a", "1"), ("/b", "1"), ("/a", "2"), ("/a", &large), ("/a", &large)] {
         service.clone().oneshot(http::Request::post(url).body(body.to_owned()).unwrap()).await.unwrap();

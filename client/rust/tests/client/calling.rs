@@ -1,5 +1,5 @@
-//! Tests `Limiter::call`, which acquires a permit, calls the vendor, and releases the permit with the vendor's response. Time is
-//! paused, so waits are exact and instant.
+//! Tests `Limiter::call`, which acquires a permit, calls the vendor, and releases the permit with the
+//! vendor's response. Time is paused, so waits are exact and instant.
 
 use std::time::Duration;
 

@@ -267,8 +267,8 @@ async fn the_permit_of_a_cancelled_request_is_released_despite_a_failover() {
     let node = FakeNode::start().await.with_streams();
     node.state().queues_requests = true;
 
-    // After a cancellation, the client resends the request to look up any permit that it must release. Fail the first two lookups
-    // (requests 2 and 3), as during a failover.
+    // After a cancellation, the client resends the request to look up any permit that it must release. Fail
+    // the first two lookups (requests 2 and 3), as during a failover.
     node.on_acquire(|request, request_number| match (request.attempt, request_number) {
         (2.., 4..) => granted(permit_with_slot("undelivered", LEASE)),
         _ => Err(node_error(Code::Unavailable, "OUTCOME_UNKNOWN")),

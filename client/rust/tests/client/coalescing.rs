@@ -156,7 +156,8 @@ async fn other_callers_do_not_repeat_a_non_idempotent_call_with_an_unknown_outco
     let request = || node.client().acquire("hubspot/acme").coalesce("event/9f3c");
     let last_published_result = |node: &FakeNode| node.state().releases.last().unwrap().result.clone();
 
-    // If the vendor may have executed the call, the client publishes a marker as its result, so that no other caller repeats it.
+    // If the vendor may have executed the call, the client publishes a marker as its result, so that no other
+    // caller repeats it.
     for (observation, is_published) in [
         (Observation::Unanswered, true),
         (Observation::Failed, true),

@@ -169,7 +169,8 @@ async fn connecting_to_a_server_that_does_not_speak_grpc_is_a_permanent_error() 
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
-            // Answer only after the request begins. Read all of it before closing, or the connection would be reset.
+            // Answer only after the request begins. Read all of it before closing, or the connection would be
+            // reset.
             tokio::spawn(async move {
                 connection.read_u8().await?;
                 connection.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n").await?;

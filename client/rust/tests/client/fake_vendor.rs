@@ -12,8 +12,8 @@ use tollgate_client::{
 
 use crate::fake_node::FakeNode;
 
-/// Makes the node answer each release with the verdict that `verdict_for` returns. A verdict is the cluster's interpretation of
-/// the vendor's response, such as whether it was a rate limit refusal.
+/// Makes the node answer each release with the verdict that `verdict_for` returns. A verdict is the cluster's
+/// interpretation of the vendor's response, such as whether it was a rate limit refusal.
 pub fn set_verdicts(
     node: &FakeNode,
     mut verdict_for: impl FnMut(&ReleasePermitRequest) -> Option<ReportFeedbackResponse> + Send + 'static,

@@ -1,4 +1,5 @@
-//! Tests the client's fallback from gRPC to HTTP/1.1. A reverse proxy in front of the fake node rejects HTTP/2.
+//! Tests the client's fallback from gRPC to HTTP/1.1. A reverse proxy in front of the fake node rejects
+//! HTTP/2.
 
 use std::time::Duration;
 

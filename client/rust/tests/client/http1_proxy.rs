@@ -1,5 +1,5 @@
-//! A reverse proxy for the tests in `http1.rs`. It accepts only HTTP/1.1 requests in the Connect RPC protocol, and forwards them
-//! to a fake node as gRPC.
+//! A reverse proxy for the tests in `http1.rs`. It accepts only HTTP/1.1 requests in the Connect RPC
+//! protocol, and forwards them to a fake node as gRPC.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -135,7 +135,8 @@ async fn forward_as_grpc(request: Request<Incoming>, node: Channel) -> Result<(H
     let call = Request::post(request.uri()).header("content-type", "application/grpc");
     let message = request.collect().await.unwrap().to_bytes();
 
-    // Add gRPC's 5-byte prefix: a zero for "not compressed", and the length. The response's prefix is removed below.
+    // Add gRPC's 5-byte prefix: a zero for "not compressed", and the length. The response's prefix is removed
+    // below.
     let framed = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
     let response = node.oneshot(call.body(Body::new(Full::from(framed))).unwrap()).await;
     let (head, body) = response.map_err(|error| Status::from_error(error.into()))?.into_parts();

@@ -1,5 +1,5 @@
-//! Tests permits that hold a concurrency slot. Such a permit has a lease, which the client must renew until it releases the
-//! permit.
+//! Tests permits that hold a concurrency slot. Such a permit has a lease, which the client must renew until
+//! it releases the permit.
 
 use std::time::Duration;
 

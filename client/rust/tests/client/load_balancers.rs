@@ -1,4 +1,5 @@
-//! Nothing stays silent for long, and a frozen node is noticed although HTTP/2 pings are answered. Time is paused.
+//! Nothing stays silent for long, and a frozen node is noticed although HTTP/2 pings are answered. Time is
+//! paused.
 
 use std::time::Duration;
 

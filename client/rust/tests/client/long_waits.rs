@@ -108,8 +108,8 @@ async fn a_new_client_retries_its_first_request_until_a_slow_leader_election_fin
 async fn cancelling_a_streamed_request_releases_a_permit_whose_response_was_lost() {
     let node = FakeNode::in_memory().await.with_streams();
 
-    // Fail every waiting try with an unknown outcome. Reveal the permit only to the lookup after the cancellation, which does not
-    // wait.
+    // Fail every waiting try with an unknown outcome. Reveal the permit only to the lookup after the
+    // cancellation, which does not wait.
     node.on_acquire(|request, _| match request.max_wait {
         Some(_) => Err(node_error(Code::Unavailable, "OUTCOME_UNKNOWN")),
         None => granted(GrantedPermit { replayed: true, ..permit_without_slot("undelivered") }),

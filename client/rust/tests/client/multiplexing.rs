@@ -1,5 +1,5 @@
-//! Tests that the client transparently sends concurrent permit requests and releases on one gRPC stream, instead of as unary
-//! RPCs.
+//! Tests that the client transparently sends concurrent permit requests and releases on one gRPC stream,
+//! instead of as unary RPCs.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,6 @@
-//! Tests `Pipeline`, which makes one rate-limited vendor call for each task of a stream. Tasks that fail permanently, or are still
-//! unfinished when the pipeline stops, go to its dead letter handler. Time is paused.
+//! Tests `Pipeline`, which makes one rate-limited vendor call for each task of a stream. Tasks that fail
+//! permanently, or are still unfinished when the pipeline stops, go to its dead letter handler. Time is
+//! paused.
 
 use std::{
     sync::{
@@ -29,7 +30,8 @@ fn limiter_with_three_tries(node: &FakeNode) -> Limiter {
     Limiter::new(node.client()).retries(Retries { tries: 3, ..Retries::default() })
 }
 
-/// A vendor call that takes a second. Multiples of 10 always get a 400, and other multiples of 7 get a 429 on their first try.
+/// A vendor call that takes a second. Multiples of 10 always get a 400, and other multiples of 7 get a 429 on
+/// their first try.
 async fn flaky_vendor_call(call_log: Arc<Mutex<Vec<u32>>>, n: Arc<u32>) -> Result<Answer, Answer> {
     sleep(SECOND).await;
     let tries = {
@@ -87,7 +89,8 @@ async fn permanently_failed_tasks_are_reported_to_the_cluster() {
     let node = FakeNode::in_memory().await;
     let client = node.client();
 
-    // Returns the number of dead letters of this run, and the number in each report that the node has received so far.
+    // Returns the number of dead letters of this run, and the number in each report that the node has
+    // received so far.
     let import = async |tasks: std::ops::RangeInclusive<u32>| {
         let pipeline = Pipeline::new(Limiter::new(client.clone()), "hubspot/acme");
         let put = |_, n: Arc<u32>| async move {
@@ -170,7 +173,8 @@ async fn urgent_tasks_overtake_earlier_tasks() {
     pipeline.run(tokio_stream::iter(0..100), work).await.unwrap();
     let order = order.lock().clone();
 
-    // The first tasks start before any urgent task is read. One of the eight concurrent calls is reserved for urgent tasks.
+    // The first tasks start before any urgent task is read. One of the eight concurrent calls is reserved for
+    // urgent tasks.
     assert_eq!(order[..7], [0, 1, 2, 3, 4, 5, 6]);
     let mut urgent = order[7..17].to_vec();
     urgent.sort_unstable();
@@ -316,7 +320,8 @@ async fn temporary_permit_errors_fail_no_task() {
         "14 failed requests, and one grant for each task"
     );
 
-    // Expect backoffs of 1 s and 2 s after the late permits, plus 6 × 40 s. Jitter adds up to half of these 243 s.
+    // Expect backoffs of 1 s and 2 s after the late permits, plus 6 × 40 s. Jitter adds up to half of these
+    // 243 s.
     assert!(start.elapsed() >= 243 * SECOND && start.elapsed() <= 365 * SECOND, "{:?}", start.elapsed());
 }
 

@@ -1,7 +1,7 @@
 //! A rate limit refusal never counts as a success, whatever its status. Time is paused.
 //!
-//! Some vendors signal a rate limit only in the body. The client sends the vendor's response with the permit's release, and the
-//! cluster returns its *verdict* on whether that response was a refusal.
+//! Some vendors signal a rate limit only in the body. The client sends the vendor's response with the
+//! permit's release, and the cluster returns its *verdict* on whether that response was a refusal.
 
 use std::{
     sync::{
@@ -131,7 +131,8 @@ async fn a_rate_limit_403_is_retried_even_if_it_arrives_during_a_leader_election
     assert_eq!(vendor.call_count(), 2);
 }
 
-/// A node that loses its response to the first try of each release, and answers the retry with `PERMIT_ENDED`.
+/// A node that loses its response to the first try of each release, and answers the retry with
+/// `PERMIT_ENDED`.
 async fn node_losing_release_responses() -> FakeNode {
     let node = FakeNode::in_memory().await;
     node.on_release(|_, request_number| match request_number % 2 {
@@ -171,7 +172,8 @@ async fn feedback_is_attributed_to_the_resource_that_granted_the_permit() {
         })
     });
 
-    // The main resource grants the first call, and the fallback the second. Each lost release response causes a report.
+    // The main resource grants the first call, and the fallback the second. Each lost release response causes
+    // a report.
     for _ in 0..2 {
         let fallback = Alternative::new("apollo/acme").operation("enrich");
         let request =

@@ -141,7 +141,8 @@ async fn retry_after_is_honoured_even_if_the_cluster_is_unavailable() {
     let start = Instant::now();
     call_vendor(&limiter(&node), &vendor).await.unwrap();
 
-    // Allow 3 s beyond `Retry-After`, because each try briefly waits for its release, which the cluster keeps failing.
+    // Allow 3 s beyond `Retry-After`, because each try briefly waits for its release, which the cluster keeps
+    // failing.
     assert!(start.elapsed() >= 40 * SECOND && start.elapsed() <= 43 * SECOND, "{:?}", start.elapsed());
     assert_eq!(vendor.call_count(), 2);
 

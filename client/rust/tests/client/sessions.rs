@@ -1,7 +1,7 @@
 //! The client's session and its heartbeats. Time is paused.
 //!
-//! A permit is tied to the session if its request id begins with the session's id. The leader frees the concurrency slots of such
-//! permits early if the heartbeats stop.
+//! A permit is tied to the session if its request id begins with the session's id. The leader frees the
+//! concurrency slots of such permits early if the heartbeats stop.
 
 use std::time::Duration;
 

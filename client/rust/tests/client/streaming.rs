@@ -135,8 +135,8 @@ async fn dropping_a_stream_after_closing_the_client_sends_no_further_request() {
     let (result, ()) = tokio::join!(stream.acquire(client.acquire("r").wait_up_to(MINUTE)), close);
     result.unwrap_err();
 
-    // Expect only the original request, and the resend with which `close` looked up its permit. A later request could take a slot
-    // just as the program exits.
+    // Expect only the original request, and the resend with which `close` looked up its permit. A later
+    // request could take a slot just as the program exits.
     drop(stream);
     tokio::time::sleep(MINUTE).await;
     assert_eq!(node.state().acquire_requests.len(), 2);
@@ -159,7 +159,8 @@ async fn a_cancelled_request_with_a_user_chosen_id_is_not_refunded() {
     with_chosen_id.abort();
     eventually(|| node.state().queue_length == 0).await;
 
-    // Responses arrive in order. Once the second request's permit is refunded, the first request's permit has arrived too.
+    // Responses arrive in order. Once the second request's permit is refunded, the first request's permit has
+    // arrived too.
     let with_generated_id = spawn_waiting_request(client.acquire("r"));
     eventually(|| node.state().queue_length == 1).await;
     with_generated_id.abort();

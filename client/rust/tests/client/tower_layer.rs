@@ -30,7 +30,8 @@ impl FakeVendor {
         vendor
     }
 
-    /// Records the request and returns the next status, which is also the body. A 504 is returned as an error of the service.
+    /// Records the request and returns the next status, which is also the body. A 504 is returned as an error
+    /// of the service.
     fn respond(&self, request: Request) -> Result<Response, Answer> {
         let mut state = self.0.lock();
         state.requests.push(request);

@@ -1,8 +1,8 @@
 //! Tests what happens to the concurrency slot of a call that gets no response. Time is paused.
 //!
-//! The vendor may still be working on such a call, so its slot must stay taken. The client sets the `unanswered` flag in the
-//! release, and the cluster keeps the slot. Nodes before log version 5 lack that flag, so the client only sends them a feedback
-//! report and lets the lease expire.
+//! The vendor may still be working on such a call, so its slot must stay taken. The client sets the
+//! `unanswered` flag in the release, and the cluster keeps the slot. Nodes before log version 5 lack that
+//! flag, so the client only sends them a feedback report and lets the lease expire.
 
 use std::{
     future::pending,
@@ -42,7 +42,8 @@ async fn legacy_node() -> FakeNode {
     node
 }
 
-/// Like `legacy_node`, but its grants announce log version 5 (in `rules`), which supports the `unanswered` flag.
+/// Like `legacy_node`, but its grants announce log version 5 (in `rules`), which supports the `unanswered`
+/// flag.
 async fn current_node() -> FakeNode {
     let node = legacy_node().await;
     node.on_acquire(|_, request_number| {

@@ -1,10 +1,11 @@
-//! Computes an *allowance*: the rate or the number of concurrency slots that a group of calls may use, when the vendor enforces
-//! less than the *stated limit* that the user has configured.
+//! Computes an *allowance*: the rate or the number of concurrency slots that a group of calls may use, when
+//! the vendor enforces less than the *stated limit* that the user has configured.
 //!
-//! `slowdowns.rs` *cuts* (lowers) the allowance after repeated bursts of refusals such as 429s. A cut estimates the vendor's real
-//! limit from the calls that it has accepted. This estimate is the *level*. The allowance stays near the level at first and then
-//! rises steeply, as TCP's CUBIC does (RFC 9438), until the vendor refuses calls again or the stated limit takes over. For
-//! example, a level of 4 calls/s that doubles in 10 s allows about 4.1 calls/s after 5 s.
+//! `slowdowns.rs` *cuts* (lowers) the allowance after repeated bursts of refusals such as 429s. A cut
+//! estimates the vendor's real limit from the calls that it has accepted. This estimate is the *level*. The
+//! allowance stays near the level at first and then rises steeply, as TCP's CUBIC does (RFC 9438), until the
+//! vendor refuses calls again or the stated limit takes over. For example, a level of 4 calls/s that doubles
+//! in 10 s allows about 4.1 calls/s after 5 s.
 
 use tollgate_limiter::{
     CallScope, ClusterTime, FeedbackRules, Nanos, Observed, ReducedRate, ReducedSlots, Restriction,
@@ -25,12 +26,13 @@ pub const MARGIN: f64 = 0.97;
 /// The allowance rises with this power of time.
 const STEEPNESS: f64 = 5.0;
 
-/// An allowance ends when it has risen to this multiple of the stated limit. It is still useful above that limit: a rate spaces
-/// the calls evenly, for vendors that allow no bursts, and new refusals can cut it straight back to the last level.
+/// An allowance ends when it has risen to this multiple of the stated limit. It is still useful above that
+/// limit: a rate spaces the calls evenly, for vendors that allow no bursts, and new refusals can cut it
+/// straight back to the last level.
 const END_FACTOR: f64 = 2.0;
 
-/// A request is assumed to have waited for the allowance if its grant follows the previous grant within this many gaps. A gap is
-/// the spacing that the rate enforces, such as 0.25 s at 4 calls/s.
+/// A request is assumed to have waited for the allowance if its grant follows the previous grant within this
+/// many gaps. A gap is the spacing that the rate enforces, such as 0.25 s at 4 calls/s.
 const WAITED_WITHIN_GAPS: f64 = 1.5;
 
 /// A rise is written to the replicated log once the allowance has grown by this factor.
@@ -48,9 +50,11 @@ pub struct Allowance {
     level: f64,
     /// The allowance that was last written to the log.
     current: f64,
-    /// The stated limit. If no rate limit is stated, this is the rate at which calls were sent before the first cut.
+    /// The stated limit. If no rate limit is stated, this is the rate at which calls were sent before the
+    /// first cut.
     full: f64,
-    /// How long the allowance stays in force after each renewal: the time that the vendor takes to refuse excess calls.
+    /// How long the allowance stays in force after each renewal: the time that the vendor takes to refuse
+    /// excess calls.
     reaction_time: Nanos,
     /// The seconds of use after which the allowance is twice the level.
     doubling_seconds: f64,
@@ -64,8 +68,8 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// Lowers the `previous` allowance, or else the stated limit, to what the vendor has accepted. `None` if the evidence shows
-    /// no lower limit.
+    /// Lowers the `previous` allowance, or else the stated limit, to what the vendor has accepted. `None` if
+    /// the evidence shows no lower limit.
     pub fn cut(
         previous: Option<&Allowance>,
         unit: &Unit,
@@ -79,7 +83,8 @@ impl Allowance {
         // Find what the vendor has accepted, and the `full` amount that calls may use without an allowance.
         let (accepted, full) = match unit {
             Unit::Rate => {
-                // Without an allowance, nothing spaces the calls. If they then all fail, they have probably used up the window.
+                // Without an allowance, nothing spaces the calls. If they then all fail, they have probably
+                // used up the window.
                 let is_window_exhausted = previous.is_none() && measurement.burst.has_only_failures();
                 let rates = measurement.rates(period, is_window_exhausted);
                 let full = stated.map(|stated| stated.rate).or(previous.map(|previous| previous.full));
@@ -91,7 +96,8 @@ impl Allowance {
             }
         };
 
-        // Do not cut if the vendor accepts far more than the stated rate, because its refusals must have another cause.
+        // Do not cut if the vendor accepts far more than the stated rate, because its refusals must have
+        // another cause.
         if previous.is_none() && accepted >= END_FACTOR * full {
             return None;
         }
@@ -116,7 +122,8 @@ impl Allowance {
         })
     }
 
-    /// Takes over a restriction of an earlier leader, with its present value as the level. `None` unless it reduces a rate or slots.
+    /// Takes over a restriction of an earlier leader, with its present value as the level. `None` unless it
+    /// reduces a rate or slots.
     pub fn adopt(restriction: &Restriction, until: ClusterTime, now: ClusterTime) -> Option<Allowance> {
         let (unit, level, full, observed) = match restriction {
             Restriction::Rate(reduced) => {
@@ -158,18 +165,20 @@ impl Allowance {
         self.until <= now
     }
 
-    /// Records a granted permit, which may raise, renew or end the allowance. Returns whether the allowance has changed, so that
-    /// the caller must write it to the replicated log.
+    /// Records a granted permit, which may raise, renew or end the allowance. Returns whether the allowance
+    /// has changed, so that the caller must write it to the replicated log.
     pub fn on_grant(&mut self, cost: u64, now: ClusterTime) -> bool {
         let since_last_grant = seconds(now.since(self.last_grant_at));
         self.last_grant_at = now;
-        // Count only the time in which the allowance was used, because idle time does not show that the vendor tolerates it. At 4
-        // calls/s, a call uses 0.25 s. Slots count as used for the whole time between two grants.
+        // Count only the time in which the allowance was used, because idle time does not show that the
+        // vendor tolerates it. At 4 calls/s, a call uses 0.25 s. Slots count as used for the whole time
+        // between two grants.
         let gap = if self.unit == Unit::Rate { cost as f64 / self.current } else { since_last_grant };
         self.used_seconds += gap;
 
         let target = self.risen_value();
-        // Skip the log write unless the allowance has grown noticeably, or is still needed and about to expire.
+        // Skip the log write unless the allowance has grown noticeably, or is still needed and about to
+        // expire.
         let has_waited = since_last_grant <= WAITED_WITHIN_GAPS * gap;
         let needs_renewal = has_waited && self.ends_soon_after(now);
         let least_value_to_log = LOGGED_GROWTH_MIN * self.current;
@@ -189,7 +198,8 @@ impl Allowance {
         true
     }
 
-    /// Renews the allowance if it would end before the calls that resume at that time can renew it. Returns whether it has changed.
+    /// Renews the allowance if it would end before the calls that resume at that time can renew it. Returns
+    /// whether it has changed.
     pub fn keep_beyond(&mut self, resumes_at: ClusterTime) -> bool {
         let needs_renewal = self.ends_soon_after(resumes_at);
         if needs_renewal {
@@ -233,10 +243,11 @@ impl Allowance {
 /// How long the allowance takes to double after a cut. `period` is the period of the stated limit.
 fn doubling_time(previous: Option<&Allowance>, unit: &Unit, period: Nanos, reaction_time: Nanos) -> Nanos {
     match previous {
-        // Rise half as fast if the last rise ended in refusals, because they confirm that the level was right.
+        // Rise half as fast if the last rise ended in refusals, because they confirm that the level was
+        // right.
         Some(previous) if previous.is_rising() => reaction_time + reaction_time,
-        // Take the whole period after the first cut. The refusals so far came at the full rate, so they do not show how soon
-        // the vendor refuses a small excess.
+        // Take the whole period after the first cut. The refusals so far came at the full rate, so they do
+        // not show how soon the vendor refuses a small excess.
         None if *unit == Unit::Rate => period,
         _ => reaction_time,
     }

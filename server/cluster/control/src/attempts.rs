@@ -1,11 +1,12 @@
-//! Records a resource's recent attempts to call the vendor, including retries. They are the *evidence* from which the controller
-//! decides to pause or slow calls.
+//! Records a resource's recent attempts to call the vendor, including retries. They are the *evidence* from
+//! which the controller decides to pause or slow calls.
 //!
-//! Attempts are sorted by the time of their grants. Failures return sooner than successes, so in the order of their reports,
-//! scattered failures would look consecutive.
+//! Attempts are sorted by the time of their grants. Failures return sooner than successes, so in the order of
+//! their reports, scattered failures would look consecutive.
 //!
-//! A *group* (`CallScope`) selects calls by operation, key, consumer and subject. An attempt is *served* once its success is
-//! reported. It is *accepted* if it is served, or has had no outcome for so long that a refusal would have arrived.
+//! A *group* (`CallScope`) selects calls by operation, key, consumer and subject. An attempt is *served* once
+//! its success is reported. It is *accepted* if it is served, or has had no outcome for so long that a
+//! refusal would have arrived.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,7 +22,8 @@ const REFUSED_SUBJECTS_MIN: usize = 3;
 /// How long evidence is kept. It outlasts the window of a vendor that counts by the minute.
 pub const RETENTION: Nanos = Nanos::from_secs(75);
 
-/// The recent attempts, oldest first. A `position` is an index into this list, and is valid until an attempt is added or dropped.
+/// The recent attempts, oldest first. A `position` is an index into this list, and is valid until an attempt
+/// is added or dropped.
 #[derive(Debug, Default)]
 pub struct Attempts(VecDeque<Attempt>);
 
@@ -43,11 +45,13 @@ enum State {
     Open,
     Served,
     Failed(Failure),
-    /// The attempt is left out of all decisions: its outcome is unknown, or its call keeps failing while other calls succeed.
+    /// The attempt is left out of all decisions: its outcome is unknown, or its call keeps failing while
+    /// other calls succeed.
     Ignored,
 }
 
-/// The details that are stored with a failed attempt. `CallFailure` is the limiter's full report, from which they are taken.
+/// The details that are stored with a failed attempt. `CallFailure` is the limiter's full report, from which
+/// they are taken.
 #[derive(Clone, Copy, Debug)]
 pub struct Failure {
     pub kind: FailureKind,
@@ -74,8 +78,8 @@ pub struct Evidence<'a> {
     pub attempts: Vec<&'a Attempt>,
     /// The index of the failed attempt in `attempts`.
     pub failed_index: usize,
-    /// An attempt without an outcome counts as accepted if it was granted before this time, because a refusal would have arrived
-    /// by now.
+    /// An attempt without an outcome counts as accepted if it was granted before this time, because a refusal
+    /// would have arrived by now.
     presumed_accepted_before: ClusterTime,
 }
 
@@ -146,7 +150,8 @@ impl Attempts {
         // An attempt that is already recorded sorts equal to the event, so it lies just before `position`.
         let is_known = event.permit.is_some() && position > 0 && self.0[position - 1].permit == event.permit;
         if is_known {
-            // Update the endpoint, because a permit that covers many calls has no endpoint until one of its calls is reported.
+            // Update the endpoint, because a permit that covers many calls has no endpoint until one of its
+            // calls is reported.
             self.0[position - 1].endpoint.clone_from(&event.endpoint);
             return position - 1;
         }
@@ -177,7 +182,8 @@ impl Attempts {
         }
     }
 
-    /// Records a failure. `shared_wait` is the vendor's `Retry-After`, if that also applies to other calls of the endpoint.
+    /// Records a failure. `shared_wait` is the vendor's `Retry-After`, if that also applies to other calls of
+    /// the endpoint.
     pub fn mark_failed(&mut self, failed: &FailedAttempt, shared_wait: Option<Nanos>) {
         self.0[failed.position].state = State::Failed(Failure {
             kind: failed.failure.kind,
@@ -187,8 +193,8 @@ impl Attempts {
         });
     }
 
-    /// Whether the call itself seems to be at fault: an earlier attempt of it failed between two accepted calls of the same
-    /// endpoint.
+    /// Whether the call itself seems to be at fault: an earlier attempt of it failed between two accepted
+    /// calls of the same endpoint.
     pub fn is_call_at_fault(&self, failed: &FailedAttempt) -> bool {
         let Some(call) = failed.failure.call_id else { return false };
         let evidence = self.evidence(&failed.endpoint, failed);
@@ -199,8 +205,8 @@ impl Attempts {
         })
     }
 
-    /// The group that a failure concerns. A refusal with a wait concerns only its own subject, unless the vendor has just refused
-    /// several subjects.
+    /// The group that a failure concerns. A refusal with a wait concerns only its own subject, unless the
+    /// vendor has just refused several subjects.
     pub fn group_of(&self, position: usize, failure: &CallFailure) -> CallScope {
         let subject = &self.0[position].labels.subject;
         let mut group = failure.group.clone();
@@ -224,7 +230,8 @@ impl Attempts {
         let failed_index = attempts.len();
         attempts.push(failed_attempt);
         attempts.extend(self.0.range(failed.position + 1..).filter(is_relevant));
-        // Assume that the vendor has accepted any attempt that has been in flight for twice as long as the failed attempt took.
+        // Assume that the vendor has accepted any attempt that has been in flight for twice as long as the
+        // failed attempt took.
         let failure_took = failed.now.since(failed_attempt.granted_at);
         let presumed_accepted_before = failed_attempt.granted_at - failure_took;
         Evidence { attempts, failed_index, presumed_accepted_before }
@@ -245,7 +252,8 @@ impl Evidence<'_> {
     pub fn drop_endpoint_only_failures(&mut self) {
         let is_endpoint_only =
             |attempt: &&Attempt| attempt.failure().is_some_and(|failure| failure.is_endpoint_only);
-        // Keep the index on the failed attempt, which moves forward by the number of attempts that are dropped before it.
+        // Keep the index on the failed attempt, which moves forward by the number of attempts that are
+        // dropped before it.
         self.failed_index -=
             self.attempts[..self.failed_index].iter().copied().filter(is_endpoint_only).count();
         self.attempts.retain(|attempt| !is_endpoint_only(attempt));

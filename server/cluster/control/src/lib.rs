@@ -1,9 +1,10 @@
-//! Tollgate's controller: slows or pauses calls when a vendor refuses or fails them although they are within the configured
-//! limits. Its decisions are *restrictions*, such as a pause, a reduced rate or fewer concurrency slots for a group of calls.
+//! Tollgate's controller: slows or pauses calls when a vendor refuses or fails them although they are within
+//! the configured limits. Its decisions are *restrictions*, such as a pause, a reduced rate or fewer
+//! concurrency slots for a group of calls.
 //!
-//! The leader shows it each applied log entry, and proposes the restrictions that it returns. The limiter enforces them, and each one
-//! expires. The controller is a pure function of those entries, but it is not replicated. So it may use floating point, and it can
-//! change without a new log version.
+//! The leader shows it each applied log entry, and proposes the restrictions that it returns. The limiter
+//! enforces them, and each one expires. The controller is a pure function of those entries, but it is not
+//! replicated. So it may use floating point, and it can change without a new log version.
 //!
 //! `docs/internals/controller.md` states its rules on one page. Each file has one of them:
 //!
@@ -71,8 +72,8 @@ impl Controller {
                 Some(controller) if controller.epoch() == event.epoch => {
                     controller.observe(event, attempts_per_resource, now)
                 }
-                // Start without recorded attempts if the resource is new to this leader, or if its epoch has changed. The epoch
-                // changes when an operator edits or resumes the resource.
+                // Start without recorded attempts if the resource is new to this leader, or if its epoch has
+                // changed. The epoch changes when an operator edits or resumes the resource.
                 _ => {
                     self.drop_idle_resources(now);
                     let mut controller =
@@ -95,8 +96,8 @@ impl Controller {
         commands
     }
 
-    /// Checks the next two resources in round-robin order, and forgets them if they are idle. This runs whenever a resource is
-    /// added, so idle resources can be removed faster than new resources arrive.
+    /// Checks the next two resources in round-robin order, and forgets them if they are idle. This runs
+    /// whenever a resource is added, so idle resources can be removed faster than new resources arrive.
     fn drop_idle_resources(&mut self, now: ClusterTime) {
         for _ in 0..2 {
             let after = self.last_checked.as_ref().map_or(Bound::Unbounded, Bound::Excluded);

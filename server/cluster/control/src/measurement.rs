@@ -1,8 +1,8 @@
-//! Estimates a vendor's real limit from its recent refusals: whether it limits the rate or the concurrency, how much it accepts,
-//! and how soon it refuses an excess.
+//! Estimates a vendor's real limit from its recent refusals: whether it limits the rate or the concurrency,
+//! how much it accepts, and how soon it refuses an excess.
 //!
-//! For example, if 100 calls were sent in 10 s and the vendor refused 60, it accepts about 4 calls/s. `allowance.rs` turns this
-//! estimate into an allowance.
+//! For example, if 100 calls were sent in 10 s and the vendor refused 60, it accepts about 4 calls/s.
+//! `allowance.rs` turns this estimate into an allowance.
 
 use tollgate_limiter::{CallFailure, ClusterTime, Label, LimitName, LimitUse, Nanos};
 
@@ -11,13 +11,14 @@ use crate::{
     refusal_burst::{BURST_ATTEMPTS_MAX, RefusalBurst},
 };
 
-/// The bounds of the vendor's *reaction time*: an estimate of how long it takes to start refusing when it gets too many calls.
-/// The allowance normally doubles in that time. It ends if no call has waited for it for that long.
-/// `docs/internals/controller.md` calls this time a *term*.
+/// The bounds of the vendor's *reaction time*: an estimate of how long it takes to start refusing when it
+/// gets too many calls. The allowance normally doubles in that time. It ends if no call has waited for it for
+/// that long. `docs/internals/controller.md` calls this time a *term*.
 pub const REACTION_TIME_MIN: Nanos = Nanos::from_secs(10);
 const REACTION_TIME_MAX: Nanos = Nanos::from_secs(60);
 
-/// A minute with a margin. A limit with a longer period is a quota, which says nothing about the vendor's rate.
+/// A minute with a margin. A limit with a longer period is a quota, which says nothing about the vendor's
+/// rate.
 const RATE_PERIOD_MAX: Nanos = Nanos::from_secs(65);
 
 /// What an allowance counts.
@@ -32,8 +33,9 @@ pub enum Unit {
 impl Unit {
     /// Guesses whether the vendor refused the call because of the rate or because of concurrency.
     ///
-    /// The unit of an allowance that is `in_force` is preferred. Otherwise the limit that the vendor has named decides, or else the
-    /// call's fullest limit. Concurrency cannot be the cause if no other call held a slot.
+    /// The unit of an allowance that is `in_force` is preferred. Otherwise the limit that the vendor has
+    /// named decides, or else the call's fullest limit. Concurrency cannot be the cause if no other call held
+    /// a slot.
     pub fn suspected(failure: &CallFailure, in_force: Option<&Unit>) -> Unit {
         if in_force == Some(&Unit::Rate) {
             return Unit::Rate;
@@ -42,7 +44,8 @@ impl Unit {
         // Leave out long quotas. A limit without a period is a concurrency limit.
         let candidates =
             failure.limits.iter().filter(|limit| limit.period.is_none_or(|period| period <= RATE_PERIOD_MAX));
-        // Prefer slots if they are already reduced, then a limit that the vendor has named, and then the fullest limit.
+        // Prefer slots if they are already reduced, then a limit that the vendor has named, and then the
+        // fullest limit.
         let likeliest = candidates.max_by_key(|limit| {
             let is_slots = limit.period.is_none();
             // Add the slot of the refused call, which has already been freed.
@@ -60,7 +63,8 @@ impl Unit {
     }
 }
 
-/// The evidence for lowering the allowance of a group of calls. A *burst* is a run of refusals too dense to be random.
+/// The evidence for lowering the allowance of a group of calls. A *burst* is a run of refusals too dense to
+/// be random.
 pub struct Measurement<'a> {
     /// The group's recent attempts, oldest first.
     pub attempts: &'a [&'a Attempt],
@@ -80,11 +84,12 @@ pub struct Rates {
 }
 
 impl Measurement<'_> {
-    /// Estimates how long the vendor takes to start refusing when it gets too many calls. `period` is that of a configured limit.
+    /// Estimates how long the vendor takes to start refusing when it gets too many calls. `period` is that of
+    /// a configured limit.
     pub fn reaction_time(&self, unit: &Unit, period: Nanos, now: ClusterTime) -> Nanos {
         let estimate = match unit {
-            // Measure the time between bursts of refusals, because the period alone does not reveal it: a per-minute window
-            // refuses calls once a minute, but a token bucket refuses them at once.
+            // Measure the time between bursts of refusals, because the period alone does not reveal it: a
+            // per-minute window refuses calls once a minute, but a token bucket refuses them at once.
             Unit::Rate => now.since(self.last_burst_at).min(period),
             // For slots, take the duration of a slow call.
             Unit::Slots { .. } => self.age_of_oldest_open_attempt(now),
@@ -92,7 +97,8 @@ impl Measurement<'_> {
         estimate.clamp(REACTION_TIME_MIN, REACTION_TIME_MAX)
     }
 
-    /// The age of the oldest attempt whose outcome has not been reported, or zero if there is no such attempt.
+    /// The age of the oldest attempt whose outcome has not been reported, or zero if there is no such
+    /// attempt.
     fn age_of_oldest_open_attempt(&self, now: ClusterTime) -> Nanos {
         let oldest = self.attempts.iter().find(|attempt| attempt.is_open());
         oldest.map_or(Nanos::ZERO, |oldest| now.since(oldest.granted_at))
@@ -100,12 +106,12 @@ impl Measurement<'_> {
 
     /// Measures the last `period`, or the time since the last burst if that is longer.
     ///
-    /// The mean rate would underestimate the vendor's limit, because pauses and a low allowance leave capacity unused. So the
-    /// accepted rate is the highest mean over any [`BURST_ATTEMPTS_MAX`] or more consecutive attempts that end with the first
-    /// refusal.
+    /// The mean rate would underestimate the vendor's limit, because pauses and a low allowance leave
+    /// capacity unused. So the accepted rate is the highest mean over any [`BURST_ATTEMPTS_MAX`] or more
+    /// consecutive attempts that end with the first refusal.
     ///
-    /// `is_window_exhausted` means that a spike of calls has probably used up the vendor's whole window. The peak rate of that
-    /// spike would overestimate the limit, so only the overall mean is used.
+    /// `is_window_exhausted` means that a spike of calls has probably used up the vendor's whole window. The
+    /// peak rate of that spike would overestimate the limit, so only the overall mean is used.
     pub fn rates(&self, period: Nanos, is_window_exhausted: bool) -> Rates {
         let end = if is_window_exhausted { self.burst.end() } else { self.burst.start() };
         let wanted_start = (end - period).min(self.last_burst_at);

@@ -1,11 +1,12 @@
-//! Finds endpoints whose `Retry-After` applies only to the refused call, for example because that call's record is locked.
+//! Finds endpoints whose `Retry-After` applies only to the refused call, for example because that call's
+//! record is locked.
 //!
-//! For example, a call is refused with `Retry-After: 30`, and 2 s later another call to the same endpoint succeeds. The wait
-//! cannot have been meant for the whole endpoint. This *finding* becomes a `Restriction::OwnWaits`, under which each refused
-//! call waits alone.
+//! For example, a call is refused with `Retry-After: 30`, and 2 s later another call to the same endpoint
+//! succeeds. The wait cannot have been meant for the whole endpoint. This *finding* becomes a
+//! `Restriction::OwnWaits`, under which each refused call waits alone.
 //!
-//! Other calls can reach the vendor during a wait if the refused attempt was a retry. Only a `Retry-After` in response to a
-//! call's first attempt delays the whole endpoint.
+//! Other calls can reach the vendor during a wait if the refused attempt was a retry. Only a `Retry-After` in
+//! response to a call's first attempt delays the whole endpoint.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ const ROUNDING: Nanos = Nanos::from_secs(1);
 pub struct OwnWaits {
     /// The latest wait of each endpoint that is being watched for a successful call.
     watched: BTreeMap<CallScope, WatchedWait>,
-    /// The endpoints whose waits delay only the refused call, each with the time at which that finding expires.
+    /// The endpoints whose waits delay only the refused call, each with the time at which that finding
+    /// expires.
     findings: BTreeMap<CallScope, ClusterTime>,
 }
 
@@ -33,8 +35,8 @@ pub struct OwnWaits {
 struct WatchedWait {
     refused_at: ClusterTime,
     until: ClusterTime,
-    /// How long `Restriction::OwnWaits` stays in force after such a success. This reuses the resource's `pace_recovery`, the time
-    /// after which a reduced rate is tested again.
+    /// How long `Restriction::OwnWaits` stays in force after such a success. This reuses the resource's
+    /// `pace_recovery`, the time after which a reduced rate is tested again.
     finding_lasts: Nanos,
 }
 
@@ -49,7 +51,8 @@ impl OwnWaits {
         self.findings.retain(|_, until| now < *until);
     }
 
-    /// The wait that the vendor has stated, unless the endpoint's waits are known to apply only to the refused call.
+    /// The wait that the vendor has stated, unless the endpoint's waits are known to apply only to the
+    /// refused call.
     pub fn shared_wait(&self, failed: &FailedAttempt) -> Option<Nanos> {
         if self.findings.contains_key(&failed.endpoint) { None } else { failed.failure.wait }
     }
@@ -57,8 +60,8 @@ impl OwnWaits {
     /// Starts to watch the wait that the vendor has stated for a failed attempt.
     pub fn on_failure(&mut self, failed: &FailedAttempt) {
         let Some(wait) = failed.failure.wait else { return };
-        // Watch only the first half of the wait. A later success proves nothing, because the node has added jitter to the wait
-        // and the vendor may have overstated it.
+        // Watch only the first half of the wait. A later success proves nothing, because the node has added
+        // jitter to the wait and the vendor may have overstated it.
         let until = failed.now + Nanos(wait.0 / 2).saturating_sub(ROUNDING);
         let has_room_for_endpoint = self.watched.len() + self.findings.len() < GROUPS_MAX;
         if has_room_for_endpoint {
@@ -71,12 +74,12 @@ impl OwnWaits {
         }
     }
 
-    /// If the vendor has served this attempt during a wait of its endpoint, records that the endpoint's waits concern single
-    /// calls.
+    /// If the vendor has served this attempt during a wait of its endpoint, records that the endpoint's waits
+    /// concern single calls.
     pub fn on_success(&mut self, served: &Attempt, now: ClusterTime, changes: &mut Vec<RestrictionChange>) {
         for (endpoint, wait) in &mut self.watched {
-            // Require a grant strictly after the refusal. A call that was granted in the same log entry may have overtaken the
-            // refused call on the way to the vendor.
+            // Require a grant strictly after the refusal. A call that was granted in the same log entry may
+            // have overtaken the refused call on the way to the vendor.
             if served.is_in(endpoint) && served.granted_at > wait.refused_at {
                 // Stop watching: the next `expire` removes the wait.
                 wait.until = now;

@@ -1,13 +1,15 @@
-//! Pauses calls that all fail. Single trial calls, the *probes*, then test the vendor, and the first success ends the pause.
+//! Pauses calls that all fail. Single trial calls, the *probes*, then test the vendor, and the first success
+//! ends the pause.
 //!
-//! For example, three different calls to `/search` get a 429 in a row. This streak pauses `/search` until the vendor's
-//! `Retry-After` is over, or else for a time that grows with the streak. If the streak spans three endpoints, it pauses their whole group, which is
-//! usually all calls with the same API key.
+//! For example, three different calls to `/search` get a 429 in a row. This streak pauses `/search` until the
+//! vendor's `Retry-After` is over, or else for a time that grows with the streak. If the streak spans three
+//! endpoints, it pauses their whole group, which is usually all calls with the same API key.
 //!
-//! The rules read [`Evidence`]: the recent attempts of an endpoint or a group. A *stated wait* is one that the vendor has asked for.
+//! The rules read [`Evidence`]: the recent attempts of an endpoint or a group. A *stated wait* is one that
+//! the vendor has asked for.
 //!
-//! An endpoint is *broken* if it fails while other endpoints work, and no rate limit explains that. Its pause delays only
-//! retries.
+//! An endpoint is *broken* if it fails while other endpoints work, and no rate limit explains that. Its pause
+//! delays only retries.
 
 use std::collections::BTreeMap;
 
@@ -21,19 +23,21 @@ use crate::{
     streak::Streak,
 };
 
-/// This many different calls must fail in a row to pause their endpoint, and this many endpoints to pause their whole group.
+/// This many different calls must fail in a row to pause their endpoint, and this many endpoints to pause
+/// their whole group.
 const STREAK_MIN: usize = 3;
 
-/// The bounds of the delay from a failure to the first probe. The delay is as long as the failures have lasted so far.
+/// The bounds of the delay from a failure to the first probe. The delay is as long as the failures have
+/// lasted so far.
 const PROBE_DELAY_MIN: Nanos = Nanos::from_millis(250);
 const PROBE_DELAY_MAX: Nanos = Nanos::from_secs(5);
 
-/// Some vendors renew a penalty with each refused call. So the delay after refusals keeps growing, as one part in this many of
-/// their duration, up to `PROBE_GAP_MAX`.
+/// Some vendors renew a penalty with each refused call. So the delay after refusals keeps growing, as one
+/// part in this many of their duration, up to `PROBE_GAP_MAX`.
 const PENALTY_PARTS: u64 = 4;
 
-/// The bounds of the gap between later probes, which is twice the duration of the failed attempt. The lower bound leaves time to
-/// write the renewed pause to the log after a probe fails.
+/// The bounds of the gap between later probes, which is twice the duration of the failed attempt. The lower
+/// bound leaves time to write the renewed pause to the log after a probe fails.
 const PROBE_GAP_MIN: Nanos = Nanos::from_millis(50);
 const PROBE_GAP_MAX: Nanos = Nanos::from_secs(30);
 
@@ -79,7 +83,8 @@ impl Pauses {
     /// Ends the pauses whose probe has succeeded.
     pub fn on_success(&mut self, served: &Attempt, now: ClusterTime, changes: &mut Vec<RestrictionChange>) {
         for (calls, ActivePause { pause, until }) in &mut self.0 {
-            // The pause of a broken endpoint lets first attempts through, so every attempt since the last failure is a probe.
+            // The pause of a broken endpoint lets first attempts through, so every attempt since the last
+            // failure is a probe.
             let last_failure_at = pause.observed.at;
             let probes_from = if pause.is_broken { last_failure_at } else { pause.probe_at };
             if served.is_in(calls) && served.granted_at >= probes_from {
@@ -96,7 +101,8 @@ impl Pauses {
 
     /// Begins or renews a pause if the failure is part of a streak.
     ///
-    /// `has_lower_limit` means that the call's rate or slots are already reduced. A 503 then counts as a rate limit refusal.
+    /// `has_lower_limit` means that the call's rate or slots are already reduced. A 503 then counts as a rate
+    /// limit refusal.
     pub fn on_failure(
         &mut self,
         attempts: &Attempts,
@@ -118,22 +124,24 @@ impl Pauses {
         let extent = if is_endpoint_only { FailureExtent::EndpointOnly } else { FailureExtent::Unknown };
         let is_rate_limited = is_rate_limit_refusal(failure, has_lower_limit);
         let may_be_broken = is_endpoint_only && looks_broken(failure, is_rate_limited, streak, &evidence);
-        // Pause only for a stated wait, a refusal or a broken endpoint. Other errors are left to the circuit breaker.
+        // Pause only for a stated wait, a refusal or a broken endpoint. Other errors are left to the circuit
+        // breaker.
         let stated_wait_end = streak.earliest_wait_end().filter(|until| now < *until);
         let needs_pause = stated_wait_end.is_some() || is_rate_limited || may_be_broken;
         if !needs_pause {
             return extent;
         }
 
-        // Take the streak's start from the existing pause, if any, because a busy resource soon evicts the streak's first
-        // attempts.
+        // Take the streak's start from the existing pause, if any, because a busy resource soon evicts the
+        // streak's first attempts.
         let began =
             self.0.get(calls).map_or(first_granted_at, |earlier| earlier.pause.began.min(first_granted_at));
         let least_delay = earliest_probe.since(now).min(PROBE_GAP_MAX);
         let probe_delay =
             probe_delay(now.since(began), may_be_broken).max(least_delay).min(failure.feedback.longest_wait);
         let probe_at = stated_wait_end.unwrap_or(now + probe_delay);
-        // Do not treat an endpoint that states a wait as broken, unless it has kept failing after an earlier wait was over.
+        // Do not treat an endpoint that states a wait as broken, unless it has kept failing after an earlier
+        // wait was over.
         let is_broken = may_be_broken && (stated_wait_end.is_none() || streak.has_outlasted_a_wait());
 
         // Space the probes by how long the failed attempt took.
@@ -165,8 +173,8 @@ fn probe_delay(lasted: Nanos, is_broken: bool) -> Nanos {
     if is_broken { delay } else { Nanos(lasted.0 / PENALTY_PARTS).clamp(delay, PROBE_GAP_MAX) }
 }
 
-/// Chooses the calls that a pause would cover, and collects their attempts. These calls are the whole group if enough of its
-/// endpoints fail, and otherwise the failed endpoint.
+/// Chooses the calls that a pause would cover, and collects their attempts. These calls are the whole group
+/// if enough of its endpoints fail, and otherwise the failed endpoint.
 fn choose_scope<'a>(attempts: &'a Attempts, failed: &'a FailedAttempt) -> (&'a CallScope, Evidence<'a>) {
     let group = &failed.failure.group;
     let evidence = attempts.evidence(group, failed);
@@ -180,15 +188,16 @@ fn choose_scope<'a>(attempts: &'a Attempts, failed: &'a FailedAttempt) -> (&'a C
 /// Whether the streak suggests a broken endpoint, given that other endpoints work.
 fn looks_broken(failure: &CallFailure, is_rate_limited: bool, streak: Streak, evidence: &Evidence) -> bool {
     match failure.kind {
-        // Require that every recorded attempt has failed, because an endpoint that is only rate limited would serve some
-        // calls.
+        // Require that every recorded attempt has failed, because an endpoint that is only rate limited would
+        // serve some calls.
         FailureKind::Refused => is_rate_limited && streak.attempt_count() == evidence.attempts.len(),
         // Without a circuit breaker, the user wants no pause for errors.
         FailureKind::Unavailable | FailureKind::Error => failure.has_breaker,
     }
 }
 
-/// Whether the vendor has accepted an attempt, granted at or after `since`, that is in `group` but not among the `failing` calls.
+/// Whether the vendor has accepted an attempt, granted at or after `since`, that is in `group` but not among
+/// the `failing` calls.
 fn has_other_endpoint_succeeded(
     attempts: &Attempts,
     evidence: &Evidence,
@@ -200,7 +209,8 @@ fn has_other_endpoint_succeeded(
     recent.any(|attempt| evidence.is_accepted(attempt) && attempt.is_in(group) && !attempt.is_in(failing))
 }
 
-/// Whether to treat the failure as a rate limit refusal. A 503 counts only if the call's rate or slots are already reduced.
+/// Whether to treat the failure as a rate limit refusal. A 503 counts only if the call's rate or slots are
+/// already reduced.
 fn is_rate_limit_refusal(failure: &CallFailure, has_lower_limit: bool) -> bool {
     match failure.kind {
         // A floor of 100% means that the user has turned off slowdowns after refusals.

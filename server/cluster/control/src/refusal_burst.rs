@@ -1,8 +1,8 @@
-//! Detects a burst of vendor refusals, such as 429s, that is too dense to be random or to come from a few requests that always
-//! fail. `slowdowns.rs` lowers the rate or the concurrency after repeated bursts.
+//! Detects a burst of vendor refusals, such as 429s, that is too dense to be random or to come from a few
+//! requests that always fail. `slowdowns.rs` lowers the rate or the concurrency after repeated bursts.
 //!
-//! For example, 4 refusals in 8 attempts are a burst: one attempt in 8 may be refused at random (`RANDOM_REFUSAL_SHARE`), which
-//! leaves the 3 further refusals that a burst needs (`EXCESS_REFUSALS_MIN`).
+//! For example, 4 refusals in 8 attempts are a burst: one attempt in 8 may be refused at random
+//! (`RANDOM_REFUSAL_SHARE`), which leaves the 3 further refusals that a burst needs (`EXCESS_REFUSALS_MIN`).
 
 use tollgate_limiter::{ClusterTime, Observed};
 
@@ -19,16 +19,16 @@ const EXCESS_REFUSALS_MIN: f64 = 3.0;
 /// Replaces `EXCESS_REFUSALS_MIN` if refusals are expected, as while a reduced limit is being raised again.
 const EXCESS_REFUSALS_MIN_IF_SENSITIVE: f64 = 2.0;
 
-/// A refusal with a wait, such as `Retry-After`, counts as this many refusals. The wait delays other calls, which would otherwise
-/// have been refused too.
+/// A refusal with a wait, such as `Retry-After`, counts as this many refusals. The wait delays other calls,
+/// which would otherwise have been refused too.
 const WEIGHT_WITH_WAIT: f64 = 2.0;
 
 /// The attempts from the first to the last of several refusals.
 pub struct RefusalBurst<'a>(&'a [&'a Attempt]);
 
 impl<'a> RefusalBurst<'a> {
-    /// Finds the shortest burst that ends with the last refusal among `attempts`. Repeated refusals of one call count once.
-    /// `is_sensitive` makes fewer refusals suffice.
+    /// Finds the shortest burst that ends with the last refusal among `attempts`. Repeated refusals of one
+    /// call count once. `is_sensitive` makes fewer refusals suffice.
     pub fn find(attempts: &'a [&'a Attempt], is_sensitive: bool) -> Option<RefusalBurst<'a>> {
         let last = attempts.iter().rposition(|attempt| attempt.refusal().is_some())?;
         let required_excess =

@@ -1,5 +1,6 @@
-//! Passes the grants and call outcomes of one resource to the controller's rules, and collects the restrictions (such as
-//! pauses and reduced rates) that they decide. `Controller` in `lib.rs` keeps one `ResourceController` per active resource.
+//! Passes the grants and call outcomes of one resource to the controller's rules, and collects the
+//! restrictions (such as pauses and reduced rates) that they decide. `Controller` in `lib.rs` keeps one
+//! `ResourceController` per active resource.
 
 use tollgate_limiter::{
     CallEvent, CallEventKind, CallFailure, CallScope, ClusterTime, Epoch, Restrict, Restriction,
@@ -36,7 +37,8 @@ pub struct ResourceController {
 }
 
 impl ResourceController {
-    /// Starts from the restrictions that are in force, so that a new leader goes on where the last one stopped.
+    /// Starts from the restrictions that are in force, so that a new leader goes on where the last one
+    /// stopped.
     pub fn new(epoch: Epoch, in_force: Vec<Restrict>, now: ClusterTime) -> ResourceController {
         let mut controller = ResourceController { epoch, ..ResourceController::default() };
         for Restrict { calls, restriction, until, .. } in in_force {
@@ -61,7 +63,8 @@ impl ResourceController {
         now.since(self.last_event_at) > RETENTION && self.spacings.are_forgotten(now)
     }
 
-    /// Takes in one event, and returns the restrictions that it changes. At most `capacity` attempts are kept.
+    /// Takes in one event, and returns the restrictions that it changes. At most `capacity` attempts are
+    /// kept.
     pub fn observe(
         &mut self,
         event: &CallEvent,
@@ -89,7 +92,8 @@ impl ResourceController {
                 self.pauses.on_success(self.attempts.get(position), now, &mut changes);
                 self.own_waits.on_success(self.attempts.get(position), now, &mut changes);
             }
-            // The grant time of this success is unknown. The call may predate a pause or a wait, so it must not end them.
+            // The grant time of this success is unknown. The call may predate a pause or a wait, so it must
+            // not end them.
             CallEventKind::ServedEarlier => self.attempts.mark_served(position),
             CallEventKind::Failed(failure) => self.on_failure(position, failure, now, &mut changes),
         }
@@ -105,12 +109,14 @@ impl ResourceController {
         changes: &mut Vec<RestrictionChange>,
     ) {
         let failure = &CallFailure { group: self.attempts.group_of(position, failure), ..failure.clone() };
-        // Narrow the failure's group (usually all calls with the same API key) to the endpoint that has failed.
+        // Narrow the failure's group (usually all calls with the same API key) to the endpoint that has
+        // failed.
         let endpoint =
             CallScope { operation: self.attempts.get(position).endpoint.clone(), ..failure.group.clone() };
         let failed = FailedAttempt { position, failure, endpoint, now };
         self.own_waits.on_failure(&failed);
-        // Stop if this call keeps failing while others succeed, because it then says nothing about the vendor.
+        // Stop if this call keeps failing while others succeed, because it then says nothing about the
+        // vendor.
         if self.attempts.is_call_at_fault(&failed) {
             self.attempts.mark_ignored(position);
             return;

@@ -1,10 +1,13 @@
-//! Decides when refusals show that the vendor's real limit is below the configured limit, and for which calls. Those calls get an allowance, which `allowance.rs` computes.
+//! Decides when refusals show that the vendor's real limit is below the configured limit, and for which
+//! calls. Those calls get an allowance, which `allowance.rs` computes.
 //!
-//! A single burst of refusals lowers nothing, because it may be a brief outage, or another program may have used up the window. A
-//! real limit shows as a pattern: the vendor refuses calls, accepts calls, and refuses calls again.
+//! A single burst of refusals lowers nothing, because it may be a brief outage, or another program may have
+//! used up the window. A real limit shows as a pattern: the vendor refuses calls, accepts calls, and refuses
+//! calls again.
 //!
-//! An allowance applies to one endpoint or to the failure's whole *group*, which is usually all calls with the same API key.
-//! Its `Unit` says whether it limits the rate or the slots. `Evidence` lists the recent attempts of a group or an endpoint.
+//! An allowance applies to one endpoint or to the failure's whole *group*, which is usually all calls with
+//! the same API key. Its `Unit` says whether it limits the rate or the slots. `Evidence` lists the recent
+//! attempts of a group or an endpoint.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +28,11 @@ pub struct Slowdowns(BTreeMap<CallScope, Slowdown>);
 /// The state of one group of calls. It gets an allowance at its second burst of refusals.
 #[derive(Debug)]
 struct Slowdown {
-    /// When the first burst of refusals was detected. Until then the vendor may have had capacity saved up, so no earlier call is
-    /// measured.
+    /// When the first burst of refusals was detected. Until then the vendor may have had capacity saved up,
+    /// so no earlier call is measured.
     first_burst_at: ClusterTime,
-    /// The time of the last cut (lowering of the allowance), or else of the first burst. Only later attempts can form the next
-    /// burst.
+    /// The time of the last cut (lowering of the allowance), or else of the first burst. Only later attempts
+    /// can form the next burst.
     last_burst_at: ClusterTime,
     allowance: Option<Allowance>,
 }
@@ -69,8 +72,8 @@ impl Slowdowns {
         find_recovery(&attempts.evidence(group, failed), slowdown.last_burst_at).is_some()
     }
 
-    /// Takes the failure for the first burst of its group and its endpoint, which must have no allowance. One refusal is
-    /// no burst.
+    /// Takes the failure for the first burst of its group and its endpoint, which must have no allowance. One
+    /// refusal is no burst.
     pub fn restart(&mut self, attempts: &Attempts, failed: &FailedAttempt) {
         for calls in [&failed.failure.group, &failed.endpoint] {
             let evidence = attempts.evidence(calls, failed);
@@ -116,8 +119,9 @@ impl Slowdowns {
         }
     }
 
-    /// Handles a failed attempt. If it completes a repeated burst, lowers an allowance and appends the result to `changes`. The
-    /// whole group is slowed if several of its endpoints are refused, and otherwise only the failed endpoint.
+    /// Handles a failed attempt. If it completes a repeated burst, lowers an allowance and appends the result
+    /// to `changes`. The whole group is slowed if several of its endpoints are refused, and otherwise only
+    /// the failed endpoint.
     pub fn on_failure(
         &mut self,
         attempts: &Attempts,
@@ -153,8 +157,8 @@ impl Slowdowns {
         }
     }
 
-    /// Records the first burst of refusals among `calls`, or lowers their allowance at a later burst. Returns whether the
-    /// allowance was lowered. `spread` applies only to the later burst.
+    /// Records the first burst of refusals among `calls`, or lowers their allowance at a later burst. Returns
+    /// whether the allowance was lowered. `spread` applies only to the later burst.
     fn cut_on_repeated_burst(
         &mut self,
         calls: &CallScope,
@@ -170,7 +174,8 @@ impl Slowdowns {
             return false;
         };
 
-        // Count only the refusals after the vendor has recovered. Otherwise one long outage would look like a series of bursts.
+        // Count only the refusals after the vendor has recovered. Otherwise one long outage would look like a
+        // series of bursts.
         let Some(recovery_index) = find_recovery(evidence, slowdown.last_burst_at) else {
             return false;
         };
@@ -218,7 +223,8 @@ impl Slowdowns {
         }
     }
 
-    /// Ends the allowances of the group's individual endpoints, because the limit on the whole group explains their refusals too.
+    /// Ends the allowances of the group's individual endpoints, because the limit on the whole group explains
+    /// their refusals too.
     fn end_endpoint_allowances(
         &mut self,
         group: &CallScope,

@@ -1,7 +1,9 @@
-//! Spaces calls evenly, just below the stated rate, after the vendor has refused a burst that was within the stated limit.
+//! Spaces calls evenly, just below the stated rate, after the vendor has refused a burst that was within the
+//! stated limit.
 //!
-//! Sliding counters and small buckets refuse such bursts. Spacing costs a busy fleet almost nothing, but it slows a small batch.
-//! So it lasts for a *term*, which grows each time that the vendor serves the spaced calls and then refuses another burst.
+//! Sliding counters and small buckets refuse such bursts. Spacing costs a busy fleet almost nothing, but it
+//! slows a small batch. So it lasts for a *term*, which grows each time that the vendor serves the spaced
+//! calls and then refuses another burst.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +28,8 @@ const TERM_GROWTH: u64 = 8;
 /// The longest term. A term is also remembered for this long after its end.
 const TERM_MAX: Nanos = Nanos::from_secs(6 * 3_600);
 
-/// Calls that are granted this soon after the decision may have overtaken its log entry, and so do not count as spaced.
+/// Calls that are granted this soon after the decision may have overtaken its log entry, and so do not count
+/// as spaced.
 const TAKES_EFFECT_WITHIN: Nanos = Nanos::from_millis(200);
 
 /// The shortest wait that most vendors can state, with the node's jitter.
@@ -75,7 +78,8 @@ impl Spacings {
         }
     }
 
-    /// Ends the spacing of the failed attempt if bursts do not explain the refusals. Returns whether it has ended.
+    /// Ends the spacing of the failed attempt if bursts do not explain the refusals. Returns whether it has
+    /// ended.
     pub fn end_if_refuted(
         &mut self,
         attempts: &Attempts,
@@ -97,8 +101,8 @@ impl Spacings {
         has_ended
     }
 
-    /// Begins a term if spacing would explain the failure. It covers the group if several of its endpoints were refused, and
-    /// otherwise the endpoint.
+    /// Begins a term if spacing would explain the failure. It covers the group if several of its endpoints
+    /// were refused, and otherwise the endpoint.
     ///
     /// `is_repeated` means that the group has recently recovered from another burst of refusals.
     pub fn begin(
@@ -149,8 +153,8 @@ impl Spacings {
 
     /// The earliest time for a probe after the failed attempt. `None` unless its calls are spaced.
     ///
-    /// The first probe waits for one gap. If that is refused too, the vendor may count refused calls, so the next probe waits
-    /// for a gap for each of them.
+    /// The first probe waits for one gap. If that is refused too, the vendor may count refused calls, so the
+    /// next probe waits for a gap for each of them.
     pub fn earliest_probe(&self, attempts: &Attempts, failed: &FailedAttempt) -> Option<ClusterTime> {
         let attempt = attempts.get(failed.position);
         let (calls, spacing) =
@@ -173,7 +177,8 @@ impl Spacing {
         (self.rate.observed.at + TAKES_EFFECT_WITHIN..self.until).contains(&attempt.granted_at)
     }
 
-    /// Whether the spaced calls have a burst of refusals too, or the vendor turns out to have accepted no call at all.
+    /// Whether the spaced calls have a burst of refusals too, or the vendor turns out to have accepted no
+    /// call at all.
     fn is_refuted_by(&self, evidence: Evidence, failure: &CallFailure) -> bool {
         if self.finding == Finding::Unknown && are_all_failed(&evidence) {
             return true;
@@ -229,8 +234,8 @@ fn is_too_fast(burst: &RefusalBurst, stated: StatedRate) -> bool {
     cost as f64 > 1.5 * stated.rate * seconds(burst.end().since(burst.start()))
 }
 
-/// Whether one burst of refusals is evidence enough. Random refusals are less dense. A 503, a wait of more than about two gaps,
-/// or the lack of any accepted call more often means an outage or a spent window.
+/// Whether one burst of refusals is evidence enough. Random refusals are less dense. A 503, a wait of more
+/// than about two gaps, or the lack of any accepted call more often means an outage or a spent window.
 fn is_typical(burst: &RefusalBurst, evidence: &Evidence, failure: &CallFailure, stated: StatedRate) -> bool {
     let refused = burst.attempts().iter().filter(|attempt| attempt.refusal().is_some()).count();
     let is_dense = 3 * refused >= 2 * burst.attempts().len();

@@ -1,4 +1,5 @@
-//! Finds a run of consecutive failed attempts to call the vendor. `pauses.rs` pauses the calls if the run is long enough.
+//! Finds a run of consecutive failed attempts to call the vendor. `pauses.rs` pauses the calls if the run is
+//! long enough.
 
 use std::collections::BTreeMap;
 
@@ -48,8 +49,9 @@ impl<'a> Streak<'a> {
         failures.filter(|failure| seen_calls.insert(failure)).count()
     }
 
-    /// Takes the most recent stated wait of each endpoint in the streak, and returns the time at which the first of these waits
-    /// ends. `None` if any attempt has failed without a wait, because the other waits do not say when that call can succeed.
+    /// Takes the most recent stated wait of each endpoint in the streak, and returns the time at which the
+    /// first of these waits ends. `None` if any attempt has failed without a wait, because the other waits do
+    /// not say when that call can succeed.
     pub fn earliest_wait_end(self) -> Option<ClusterTime> {
         let mut by_endpoint = BTreeMap::new();
         for attempt in self.0 {

@@ -1,7 +1,9 @@
-//! Widens the dispatch tolerance if permits keep coming back as too old to use, because asking again cannot help then.
+//! Widens the dispatch tolerance if permits keep coming back as too old to use, because asking again cannot
+//! help then.
 //!
-//! One stall makes all permits on their way late. So the rule counts *rounds*: a late permit begins a new round only if it was
-//! granted after the last round had begun. Clients give up after four late permits, so the third round must be the last.
+//! One stall makes all permits on their way late. So the rule counts *rounds*: a late permit begins a new
+//! round only if it was granted after the last round had begun. Clients give up after four late permits, so
+//! the third round must be the last.
 
 use tollgate_limiter::{
     CallEvent, CallEventKind, CallScope, ClusterTime, Nanos, Restriction, seeded_bug, session,
@@ -11,16 +13,17 @@ use crate::{RestrictionChange, attempts::RETENTION};
 
 const ROUNDS_TO_WIDEN: u32 = 3;
 
-/// Rounds are in a row if the next permit is granted within this time, or after at most this many served calls.
+/// Rounds are in a row if the next permit is granted within this time, or after at most this many served
+/// calls.
 const IN_ROW_WITHIN: Nanos = Nanos::from_secs(1);
 const IN_ROW_SERVED_MAX: u32 = 2;
 
-/// A distant worker that waits among near ones has few turns. But unlike stalls, it returns each permit at about the same age. So
-/// rounds are also in a row if their ages differ by at most one part in this many.
+/// A distant worker that waits among near ones has few turns. But unlike stalls, it returns each permit at
+/// about the same age. So rounds are also in a row if their ages differ by at most one part in this many.
 const SAME_AGE_PARTS: u64 = 5;
 
-/// How long a wider tolerance lasts. No response shows whether it is still needed, so it lapses, at the price of one round.
-/// It lapses soon at first, because the delay may be a hiccup.
+/// How long a wider tolerance lasts. No response shows whether it is still needed, so it lapses, at the price
+/// of one round. It lapses soon at first, because the delay may be a hiccup.
 const WIDENED_FOR: Nanos = Nanos::from_secs(15);
 const RENEWED_FOR: Nanos = Nanos::from_secs(120);
 

@@ -1,7 +1,8 @@
 //! Tests the controller's rules one at a time, each with a short series of calls through the real limiter.
 //!
-//! The controller reads the outcomes of calls, and answers failures with restrictions: pauses, reduced rates or fewer slots. It
-//! considers an endpoint *broken* if that endpoint keeps failing while others work, and then caps how long its retries wait.
+//! The controller reads the outcomes of calls, and answers failures with restrictions: pauses, reduced rates
+//! or fewer slots. It considers an endpoint *broken* if that endpoint keeps failing while others work, and
+//! then caps how long its retries wait.
 
 use std::sync::Arc;
 
@@ -98,7 +99,8 @@ fn a_long_retry_after_at_one_endpoint_does_not_block_other_endpoints() {
     leader.call("deals", CallOutcome::Throttled, Some(Nanos::from_secs(1)));
     leader.advance(Nanos::from_secs(2));
 
-    // The third endpoint that fails in a row pauses all endpoints, but that pause must not take on this long wait.
+    // The third endpoint that fails in a row pauses all endpoints, but that pause must not take on this long
+    // wait.
     leader.call("exports", CallOutcome::Throttled, Some(Nanos::from_secs(3_600)));
 
     leader.advance(Nanos::from_secs(5));
@@ -109,7 +111,8 @@ fn a_long_retry_after_at_one_endpoint_does_not_block_other_endpoints() {
 #[test]
 fn the_queue_wait_for_retries_to_a_failing_endpoint_is_capped_despite_heavy_other_traffic() {
     let mut leader = Leader::new(resource_with_high_limit());
-    // Fail `exports` for 20 s, among so many successes that the controller evicts the first failures from its memory.
+    // Fail `exports` for 20 s, among so many successes that the controller evicts the first failures from its
+    // memory.
     while leader.now.cluster < ClusterTime::default() + Nanos::from_secs(20) {
         for _ in 0..100 {
             leader.call("contacts", CallOutcome::Ok, None);
@@ -125,8 +128,8 @@ fn the_queue_wait_for_retries_to_a_failing_endpoint_is_capped_despite_heavy_othe
 #[test]
 fn the_queue_wait_for_retries_is_capped_only_if_failures_continue_after_retry_after_expires() {
     let retry = retry_at("exports");
-    // Run each case for 20 s. A `Retry-After` of 3 s ends in that time and the endpoint fails again, but a wait of 50 s does not
-    // end.
+    // Run each case for 20 s. A `Retry-After` of 3 s ends in that time and the endpoint fails again, but a
+    // wait of 50 s does not end.
     for (retry_after_s, expected_wait_max) in [(3, Some(ProbedPause::BROKEN_ENDPOINT_WAIT_MAX)), (50, None)] {
         let retry_after = Some(Nanos::from_secs(retry_after_s));
         let mut leader = Leader::new(resource_with_high_limit());
@@ -168,7 +171,8 @@ fn a_late_report_of_an_earlier_success_does_not_cancel_a_retry_after() {
 
 #[test]
 fn refusals_of_one_api_key_do_not_lower_a_concurrency_limit_that_other_keys_share() {
-    // Each case has the limit's scope, the resource's API keys, and whether refusals of key `a` should lower the slots.
+    // Each case has the limit's scope, the resource's API keys, and whether refusals of key `a` should lower
+    // the slots.
     let cases = [
         (Scope::Key, &["a", "b"][..], true),
         (Scope::Resource, &["a", "b"], false),

@@ -1,17 +1,19 @@
-//! A bounded table of statistics by name. Each of the busiest names has its own [`Stats`]. All other names share one entry.
+//! A bounded table of statistics by name. Each of the busiest names has its own [`Stats`]. All other names
+//! share one entry.
 //!
-//! Users choose the names (of resources or consumers), so there can be any number of them. When the table is full, new names are
-//! counted in the shared entry, `others`. At most once per `EVICTION_INTERVAL`, the least active quarter of the entries is merged
-//! into `others` to make room. A flood of new names therefore cannot evict the busy names, and does not make counting slower. A
-//! free place goes to the next name that is counted, which is most likely a busy name.
+//! Users choose the names (of resources or consumers), so there can be any number of them. When the table is
+//! full, new names are counted in the shared entry, `others`. At most once per `EVICTION_INTERVAL`, the least
+//! active quarter of the entries is merged into `others` to make room. A flood of new names therefore cannot
+//! evict the busy names, and does not make counting slower. A free place goes to the next name that is
+//! counted, which is most likely a busy name.
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{ClusterTime, Nanos};
 
-/// The minimum time between two evictions. It gives a busy new name time to overtake the least active old name. It also keeps
-/// evictions rare, because each costs as much as counting hundreds of calls.
+/// The minimum time between two evictions. It gives a busy new name time to overtake the least active old
+/// name. It also keeps evictions rare, because each costs as much as counting hundreds of calls.
 const EVICTION_INTERVAL: Nanos = Nanos::from_secs(600);
 
 /// The statistics of one name.
@@ -45,7 +47,8 @@ impl<N: Ord, S: Default> Default for Busiest<N, S> {
 }
 
 impl<N: Clone + Ord, S: Stats> Busiest<N, S> {
-    /// Adds the name if there is room, which may evict other names. Returns the name's own entry, or else the shared entry.
+    /// Adds the name if there is room, which may evict other names. Returns the name's own entry, or else the
+    /// shared entry.
     pub fn get_or_add(&mut self, name: &N, now: ClusterTime) -> &mut S {
         self.add(name, now);
         self.get_or_others(name)

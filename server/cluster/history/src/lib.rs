@@ -1,15 +1,16 @@
-//! The history of the last hour, day and week: calls to vendors, failures, waiting requests, and who used the quota.
+//! The history of the last hour, day and week: calls to vendors, failures, waiting requests, and who used the
+//! quota.
 //!
-//! The history is replicated state, like the limiter: a function of the log, without clocks or I/O. It is the same on every node
-//! and survives a change of leader. Snapshots contain it. The digest (the checksum that replicas compare) omits it, because no
-//! decision depends on it.
+//! The history is replicated state, like the limiter: a function of the log, without clocks or I/O. It is the
+//! same on every node and survives a change of leader. Snapshots contain it. The digest (the checksum that
+//! replicas compare) omits it, because no decision depends on it.
 //!
-//! Its memory is bounded: the busiest resources and consumers have their own figures, and all others are summed ([`busiest`]). The
-//! instances of a template are summed under the template's name, so that they cannot
-//! crowd out other resources.
+//! Its memory is bounded: the busiest resources and consumers have their own figures, and all others are
+//! summed ([`busiest`]). The instances of a template are summed under the template's name, so that they
+//! cannot crowd out other resources.
 //!
-//! Requests wait only on the leader, so the leader writes the lengths of its queues to the log ([`QueueLength`]).
-//! Decision 25 in `docs/internals/decisions.md` gives the reasons.
+//! Requests wait only on the leader, so the leader writes the lengths of its queues to the log
+//! ([`QueueLength`]). Decision 25 in `docs/internals/decisions.md` gives the reasons.
 //!
 //! The [`audit`] log and the [`Tally`] are replicated in the same way.
 
@@ -90,8 +91,8 @@ impl History {
         now.since(self.queues_recorded_at) >= QUEUES_RECORDED_EVERY
     }
 
-    /// Records the calls, failures and corrections of one log entry. `series_name` returns the name under which a resource is
-    /// counted: its own, or its template's.
+    /// Records the calls, failures and corrections of one log entry. `series_name` returns the name under
+    /// which a resource is counted: its own, or its template's.
     pub fn record_calls<'a>(
         &mut self,
         now: ClusterTime,
@@ -103,14 +104,16 @@ impl History {
                 continue;
             }
             let name = series_name(&change.resource);
-            // Add the resource to the table only for a call or a failure. For a correction of an earlier call, such as a refund,
-            // a new entry would have nothing to correct and might evict another resource.
+            // Add the resource to the table only for a call or a failure. For a correction of an earlier
+            // call, such as a refund, a new entry would have nothing to correct and might evict another
+            // resource.
             let resource = if change.calls > 0 || change.failure.is_some() {
                 self.resources.get_or_add(name, now)
             } else {
                 self.resources.get_or_others(name)
             };
-            // Count at the time of the grant, so that a refund, whose amounts are negative, cancels its own call.
+            // Count at the time of the grant, so that a refund, whose amounts are negative, cancels its own
+            // call.
             resource.calls.add(change.granted_at, change.calls);
             let consumer = if change.calls > 0 {
                 resource.consumers.get_or_add(&change.consumer, now)

@@ -1,4 +1,5 @@
-//! Each consumer's use of a quota, in the quota's own unit. This is not replicated: each node counts what it applies.
+//! Each consumer's use of a quota, in the quota's own unit. This is not replicated: each node counts what it
+//! applies.
 
 use tollgate_limiter::{ClusterTime, Label, LimitName, Nanos, QuotaChange, ResourceName};
 
@@ -52,6 +53,7 @@ impl Stats for Users {
         self.0.iter().map(|(_, series)| series.activity(now)).fold(0, u64::saturating_add)
     }
 
-    /// Discards an evicted quota's counts instead of merging them, because different quotas have different units.
+    /// Discards an evicted quota's counts instead of merging them, because different quotas have different
+    /// units.
     fn merge(&mut self, _: &Users, _: ClusterTime) {}
 }

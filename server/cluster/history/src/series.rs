@@ -1,5 +1,6 @@
-//! A time series of one statistic, such as a resource's calls. Time is divided into buckets called *steps*, with one count (or
-//! *point*) each. Three ring buffers cover the last hour, day and week, with steps of different lengths.
+//! A time series of one statistic, such as a resource's calls. Time is divided into buckets called *steps*,
+//! with one count (or *point*) each. Three ring buffers cover the last hour, day and week, with steps of
+//! different lengths.
 
 use std::sync::Arc;
 
@@ -72,7 +73,8 @@ impl Period {
 
 const POINTS_IN_ALL: usize = (Period::Hour.points() + Period::Day.points() + Period::Week.points()) as usize;
 
-/// A figure over time. It takes memory once there is something to count; copies share it until one of them changes.
+/// A figure over time. It takes memory once there is something to count; copies share it until one of them
+/// changes.
 #[derive(Clone, Debug, Default)]
 pub struct Series(Option<Arc<Rings>>);
 
@@ -86,8 +88,8 @@ struct Rings {
     counts: [u64; POINTS_IN_ALL],
 }
 
-/// Checks at compile time that a full history takes less than 5 MiB. Each `+ 1` is the entry that sums the less busy resources or
-/// consumers, and 6 is the number of `Series` fields in `ResourceHistory`.
+/// Checks at compile time that a full history takes less than 5 MiB. Each `+ 1` is the entry that sums the
+/// less busy resources or consumers, and 6 is the number of `Series` fields in `ResourceHistory`.
 const _: () = {
     let resources = <super::ResourceHistory as Stats>::NAMED_MAX + 1;
     let series = 6 + Series::NAMED_MAX + 1;
@@ -159,7 +161,8 @@ impl Rings {
         *newest = step.max(*newest);
     }
 
-    /// The count of the step that is `steps_ago` before `current_step`, or 0 if the ring does not hold that step.
+    /// The count of the step that is `steps_ago` before `current_step`, or 0 if the ring does not hold that
+    /// step.
     fn count(&self, period: Period, current_step: u64, steps_ago: u64) -> u64 {
         // In a young cluster, a period reaches back before time zero.
         let Some(step) = current_step.checked_sub(steps_ago) else { return 0 };

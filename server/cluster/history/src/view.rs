@@ -1,12 +1,13 @@
-//! Answers queries of the call history: turns its ring buffers into lists of counts for the last hour, day or week. Each count
-//! covers one time bucket, called a *step*.
+//! Answers queries of the call history: turns its ring buffers into lists of counts for the last hour, day or
+//! week. Each count covers one time bucket, called a *step*.
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{Label, Nanos, ResourceName, ResourcePattern, Stamp, WallTime};
 
 use super::{History, Period, ResourceHistory, series::Series};
 
-/// The counts of a period. Each list has one count for each step, oldest first, or is empty if nothing was counted.
+/// The counts of a period. Each list has one count for each step, oldest first, or is empty if nothing was
+/// counted.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryView {
     /// When the first step began.
@@ -70,9 +71,9 @@ pub struct ConsumerView {
 }
 
 impl History {
-    /// The counts of the period that ends at `now`, for one resource, or for all that match a pattern in `within`.
-    /// Without patterns, all resources match. A template holds the sum of its instances, so it matches
-    /// only a pattern that covers them all.
+    /// The counts of the period that ends at `now`, for one resource, or for all that match a pattern in
+    /// `within`. Without patterns, all resources match. A template holds the sum of its instances, so it
+    /// matches only a pattern that covers them all.
     pub fn view(
         &self,
         resource: Option<&ResourceName>,
@@ -81,7 +82,8 @@ impl History {
         now: Stamp,
     ) -> HistoryView {
         let step = period.step().0;
-        // Compute how long ago the first step began: all complete steps, plus the elapsed part of the current step.
+        // Compute how long ago the first step began: all complete steps, plus the elapsed part of the current
+        // step.
         let nanos_since_first_step = (period.points() - 1) * step + now.cluster.0 % step;
 
         let mut resources = Vec::new();

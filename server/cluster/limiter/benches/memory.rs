@@ -1,4 +1,5 @@
-//! Measures the memory of a resource, a permit, a request id and a counter, for the table in docs/operating/sizing.md.
+//! Measures the memory of a resource, a permit, a request id and a counter, for the table in
+//! docs/operating/sizing.md.
 //!
 //! `just bench-memory` runs it.
 
@@ -121,7 +122,8 @@ fn numbered_limit(number: usize) -> Limit {
     }
 }
 
-/// Measures per-consumer counters. Each consumer has a name of `name_bytes` bytes, and makes `requests_each` requests.
+/// Measures per-consumer counters. Each consumer has a name of `name_bytes` bytes, and makes `requests_each`
+/// requests.
 fn measure_counter(name: &str, kind: LimitKind, name_bytes: usize, requests_each: usize) {
     let limit =
         Limit { scope: Scope::Consumer, max_scope_values: 1_000_000, kind, ..fixture::one_limit().remove(0) };

@@ -1,10 +1,12 @@
-//! Reads and writes the format of a backup file, from which the limiter's state can be restored into a new cluster.
+//! Reads and writes the format of a backup file, from which the limiter's state can be restored into a new
+//! cluster.
 //!
-//! A file begins with eight magic bytes and the format number. Then follow records: the [`Head`], and one for each resource,
-//! encoded as in a snapshot. A record is its length, a CRC-32 of length and content, and the content. Numbers have four bytes,
-//! big endian.
+//! A file begins with eight magic bytes and the format number. Then follow records: the [`Head`], and one for
+//! each resource, encoded as in a snapshot. A record is its length, a CRC-32 of length and content, and the
+//! content. Numbers have four bytes, big endian.
 //!
-//! Each record has its own checksum because a cluster restores the file piece by piece, and must never decode damaged bytes.
+//! Each record has its own checksum because a cluster restores the file piece by piece, and must never decode
+//! damaged bytes.
 
 use minicbor::{Decode, Decoder, Encode};
 
@@ -17,7 +19,8 @@ const MAGIC: &[u8; 8] = b"TOLLBKUP";
 /// The first record of a backup: everything but the resources.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Head {
-    /// The log version of the state. It is decoded first, because a newer version may encode the other fields differently.
+    /// The log version of the state. It is decoded first, because a newer version may encode the other fields
+    /// differently.
     #[n(0)]
     pub log_version: LogVersion,
     /// The name of the cluster.
@@ -39,8 +42,8 @@ pub struct Head {
     pub(crate) permits_granted: u64,
     #[n(7)]
     pub(crate) definitions_stored: u64,
-    /// Identifies the cluster's creation, to distinguish clusters that have the same name. Absent if a node of the cluster ran
-    /// version 0.3.0 or earlier.
+    /// Identifies the cluster's creation, to distinguish clusters that have the same name. Absent if a node
+    /// of the cluster ran version 0.3.0 or earlier.
     #[n(8)]
     pub founding: Option<Founding>,
     /// See [`Source::complete_until`].
@@ -71,13 +74,15 @@ impl Head {
         Head::read(next_record(&mut records(file)?)?, LogVersion::LATEST)
     }
 
-    /// Whether this backup comes from the same cluster as `earlier`, and not from a new cluster with the same name.
+    /// Whether this backup comes from the same cluster as `earlier`, and not from a new cluster with the same
+    /// name.
     pub fn continues(&self, earlier: &Head) -> bool {
         if earlier.founding.is_some() {
             return self.founding == earlier.founding;
         }
-        // The earlier backup does not record which cluster wrote it, so use a heuristic. This cluster must be old enough to have
-        // written that backup, and no running total, such as the number of permits granted, may have decreased.
+        // The earlier backup does not record which cluster wrote it, so use a heuristic. This cluster must be
+        // old enough to have written that backup, and no running total, such as the number of permits
+        // granted, may have decreased.
         let nanos_between_backups = self.now.wall.0.saturating_sub(earlier.now.wall.0);
         let is_old_enough = match self.founding {
             Some(founding) => founding.at <= earlier.now.wall,

@@ -1,13 +1,14 @@
 //! Tollgate's limiter: a pure, deterministic state machine over resources, limits, permits and leases.
 //!
-//! The limiter is a function of its inputs. It uses no I/O, clock, randomness, async or locks. Time is the [`Stamp`] of the log
-//! entry that is applied, so [`Limiter::apply`] produces the same outcomes, state and digest on every node. The Raft replica
-//! around it decides *when* a command is applied and which caller gets the reply. Only this crate decides what a command does.
+//! The limiter is a function of its inputs. It uses no I/O, clock, randomness, async or locks. Time is the
+//! [`Stamp`] of the log entry that is applied, so [`Limiter::apply`] produces the same outcomes, state and
+//! digest on every node. The Raft replica around it decides *when* a command is applied and which caller gets
+//! the reply. Only this crate decides what a command does.
 //!
 //! Read in this order:
 //!
-//! * [`model`]: the vocabulary, a crate that the proxy and the commands use too. Definitions of resources and limits, commands,
-//!   outcomes and time.
+//! * [`model`]: the vocabulary, a crate that the proxy and the commands use too. Definitions of resources and
+//!   limits, commands, outcomes and time.
 //! * [`counter`]: one file per kind of limit, each a small integer algorithm with its proof in the comments.
 //! * [`state`]: the replicated state. Resources with their counters, permits, slots and request ids.
 //! * [`apply`]: how each command changes the state.
@@ -23,15 +24,17 @@
 //!
 //! Terms, in addition to those of the [`model`]:
 //!
-//! * The *written* definition of a resource is its owner's. Permits are granted by the *effective* definition,
-//!   which differs only in limits that are *tightened*: lowered to the amounts that the vendor reports.
+//! * The *written* definition of a resource is its owner's. Permits are granted by the *effective*
+//!   definition, which differs only in limits that are *tightened*: lowered to the amounts that the vendor
+//!   reports.
 //! * A *figure* is a limit's amount or its remaining quota, as a vendor's response states it. *Use by others*
 //!   is the part of a limit that programs outside Tollgate consume, and is inferred from figures.
 //! * A *gate* is shut while something other than a limit blocks a call, such as a pause or a disabled key.
 //! * A permit *holds* a slot of each concurrency limit. A permit without a lease is stored while it is
 //!   *settleable*, which means that a release can still correct its cost.
 //! * A vendor *blocks* a counter by reporting that its limit is exhausted.
-//! * A request's *alternatives* are its fallback resources. They are numbered from 1, and 0 is its own resource.
+//! * A request's *alternatives* are its fallback resources. They are numbered from 1, and 0 is its own
+//!   resource.
 //! * *Parts* are the fixed-point unit in which counters calculate: tiny fractions of a token for a token
 //!   bucket, and whole units for all other limits.
 //! * A request that waits stands in the [`WaitLine`] of the cause that blocks it.

@@ -1,5 +1,5 @@
-//! Counts the leader's decisions and the calls to vendors, by resource. A resource's series last as long as the resource.
-//! The instances of a template share the template's series.
+//! Counts the leader's decisions and the calls to vendors, by resource. A resource's series last as long as
+//! the resource. The instances of a template share the template's series.
 //!
 //! A series is one Prometheus counter with fixed label values.
 //! `Limiter::series_name` maps an instance to its template.
@@ -26,7 +26,8 @@ use crate::{
     series::{CachedCount, SERIES_MAX},
 };
 
-/// The maximum number of permits whose calls were counted before their release. The oldest are forgotten first.
+/// The maximum number of permits whose calls were counted before their release. The oldest are forgotten
+/// first.
 const REPORTED_MAX: usize = 10_000;
 
 /// The number of a request's main resource among its alternatives. The other alternatives are its fallbacks.
@@ -40,7 +41,8 @@ const FAILED: &str = "failed";
 pub(super) struct Counts {
     metrics: Metrics,
     by_resource: HashMap<ResourceName, ResourceCounts>,
-    /// Permits whose vendor call was counted when it was reported, so that a later release does not count the call again.
+    /// Permits whose vendor call was counted when it was reported, so that a later release does not count the
+    /// call again.
     reported: BTreeSet<PermitId>,
 }
 
@@ -117,7 +119,8 @@ impl Counts {
         let (metrics, counts) = self.counts_of(resource);
         metrics.grants.add_cached(&mut counts.grants, || ResourceLabels::new(resource), 1);
         metrics.waited.add_cached(&mut counts.waited, || ResourceLabels::new(resource), waited.as_nanos());
-        // Add 0 to create the series now. Prometheus needs an earlier sample to see the first release as an increase.
+        // Add 0 to create the series now. Prometheus needs an earlier sample to see the first release as an
+        // increase.
         metrics.held.add_cached(&mut counts.held, || ResourceLabels::new(resource), 0);
         counts.count_consumer_grant(metrics, resource, consumer);
     }
@@ -146,7 +149,8 @@ impl Counts {
         let is_already_counted = match *permit {
             None => false,
             Some(permit) if is_release => self.reported.remove(&permit),
-            // Skip the report of a cancelled call. The client still waits for the response, and its release will have the outcome.
+            // Skip the report of a cancelled call. The client still waits for the response, and its release
+            // will have the outcome.
             Some(_) if *outcome == CallOutcome::Unknown => return,
             Some(permit) => self.remember_report(permit),
         };
@@ -185,7 +189,8 @@ impl Counts {
     /// Counts the dead letters (tasks that failed permanently) and batch records that a client reports.
     pub fn count_work(&mut self, work: &WorkReport, limiter: &Limiter) {
         let resource = limiter.series_name(&work.resource);
-        // Register the resource, so that `forget` removes these series together with the resource's other series.
+        // Register the resource, so that `forget` removes these series together with the resource's other
+        // series.
         let (metrics, _) = self.counts_of(resource);
         metrics.dead_letters.add(ResourceLabels::new(resource), work.dead_letters);
         for (outcome, records) in [(DONE, work.batch_records_done), (FAILED, work.batch_records_failed)] {
@@ -204,8 +209,9 @@ impl Counts {
         counts.unknown_operation_warning.claim(now)
     }
 
-    /// Returns whether to warn that calls state no amount for a limit's dimension, such as LLM tokens, and so escape that limit.
-    /// If it returns true, it also records the warning, which suppresses further warnings for `WARNING_INTERVAL`.
+    /// Returns whether to warn that calls state no amount for a limit's dimension, such as LLM tokens, and so
+    /// escape that limit. If it returns true, it also records the warning, which suppresses further warnings
+    /// for `WARNING_INTERVAL`.
     pub fn claim_uncounted_calls_warning(&mut self, resource: &ResourceName, now: Nanos) -> bool {
         let (_, counts) = self.counts_of(resource);
         counts.uncounted_calls_warning.claim(now)
@@ -269,8 +275,8 @@ impl ResourceCounts {
             return;
         }
         let count = metrics.consumer_grants.add(ConsumerLabels::new(resource, consumer), 1);
-        // Cache the series, unless there was no room for it and the consumer was counted in the shared overflow series. If the
-        // cache is full, first drop the entries whose series were evicted.
+        // Cache the series, unless there was no room for it and the consumer was counted in the shared
+        // overflow series. If the cache is full, first drop the entries whose series were evicted.
         if count.exists() {
             if self.by_consumer.len() >= SERIES_MAX {
                 self.by_consumer.retain(|_, count| count.exists());
@@ -300,8 +306,8 @@ impl ResourceCounts {
     }
 }
 
-/// The minimum interval between warnings of one kind about one resource. A misspelt operation, for example, may be called a
-/// thousand times a second.
+/// The minimum interval between warnings of one kind about one resource. A misspelt operation, for example,
+/// may be called a thousand times a second.
 const WARNING_INTERVAL: Nanos = Nanos::from_secs(60);
 
 /// Allows one warning in each `WARNING_INTERVAL`.

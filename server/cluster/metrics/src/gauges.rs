@@ -1,5 +1,5 @@
-//! The gauges that are read from the replica's state: limits, stopped and paced keys, refused calls, and the waiting queue. Each
-//! scrape takes one copy of the state and evaluates it on the scraping thread.
+//! The gauges that are read from the replica's state: limits, stopped and paced keys, refused calls, and the
+//! waiting queue. Each scrape takes one copy of the state and evaluates it on the scraping thread.
 //!
 //! Gauges of replicated state are equal on all nodes. Only the leader has waiting requests.
 //!
@@ -55,7 +55,8 @@ fn encode(encoder: &mut DescriptorEncoder, figures: Figures) -> fmt::Result {
     encode_failures(encoder, &figures)?;
     let Figures { resources, waiting, proxies, .. } = figures;
     let waiting = merge_instance_queues(waiting, &resources);
-    // Drop the snapshot early. It is copy-on-write, so the replica must clone the data that it changes while the snapshot exists.
+    // Drop the snapshot early. It is copy-on-write, so the replica must clone the data that it changes while
+    // the snapshot exists.
     drop(resources);
 
     gauges.limits.encode(encoder)?;
@@ -70,7 +71,8 @@ fn encode(encoder: &mut DescriptorEncoder, figures: Figures) -> fmt::Result {
     encode_queue(encoder, waiting)
 }
 
-/// Collects the figures of all resources. Instances have no gauges of their own, and are merged into their templates.
+/// Collects the figures of all resources. Instances have no gauges of their own, and are merged into their
+/// templates.
 fn collect_resources(figures: &Figures) -> (ResourceGauges, Templates) {
     let Figures { resources, tally, proxies, now, .. } = figures;
     let failing: BTreeSet<_> = tally.with_failed_calls(*now).map(|(name, _)| name).collect();
@@ -107,7 +109,8 @@ struct ResourceGauges {
     limits: FullestLimits,
     stopped: Vec<StoppedKey>,
     paced: Vec<PacedKey>,
-    /// For each resource, the longest remaining pause that affects only some calls, such as the calls of one operation.
+    /// For each resource, the longest remaining pause that affects only some calls, such as the calls of one
+    /// operation.
     refused_waits: Vec<(ResourceName, Nanos)>,
     /// For each resource, the remaining time of a pause that the vendor has imposed on all calls.
     vendor_waits: Vec<(ResourceName, Nanos)>,

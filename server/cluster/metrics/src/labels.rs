@@ -5,8 +5,8 @@ use tollgate_limiter::{CallOutcome, DenialReason, FailureCause, Label, LimitName
 
 use crate::series::Labels;
 
-/// The label value under which resources beyond [`series::SERIES_MAX`](crate::series::SERIES_MAX) are summed. It is not a valid
-/// resource name.
+/// The label value under which resources beyond [`series::SERIES_MAX`](crate::series::SERIES_MAX) are summed.
+/// It is not a valid resource name.
 pub const OTHERS: &str = "(others)";
 
 /// The labels of metrics that are kept by resource.
@@ -23,8 +23,8 @@ pub struct DenialLabels {
     pub resource: String,
     /// The limit that caused the denial. Empty if the reason is not a limit.
     pub limit: String,
-    /// The reason for the denial: `limit_exhausted`, `paused`, `key_unavailable`, `budget_exhausted`, `others_wait`,
-    /// `circuit_open`, `paced` or `call_under_way`.
+    /// The reason for the denial: `limit_exhausted`, `paused`, `key_unavailable`, `budget_exhausted`,
+    /// `others_wait`, `circuit_open`, `paced` or `call_under_way`.
     pub reason: &'static str,
 }
 

@@ -1,7 +1,8 @@
 //! The Prometheus metrics of a replica. The replica crate does not depend on this crate.
 //!
 //! * [`Metrics`] declares the counters, gauges and histograms.
-//! * [`Recorder`] updates them. It implements the replica's [`Observer`](tollgate_replica::observer::Observer).
+//! * [`Recorder`] updates them. It implements the replica's
+//!   [`Observer`](tollgate_replica::observer::Observer).
 //! * [`Gauges`] reads the figures of limits and queues from the replica on every scrape.
 //! * [`series`] bounds the number of series whose labels users choose.
 //!

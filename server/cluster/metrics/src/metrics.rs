@@ -47,7 +47,8 @@ pub struct Metrics {
     pub late_permits: Counter,
     /// Permits released by clients, by the outcome of the vendor call.
     pub releases: Family<OutcomeLabels, Counter>,
-    /// Vendor calls that clients reported or released a permit for, by outcome. Excludes calls that were never sent.
+    /// Vendor calls that clients reported or released a permit for, by outcome. Excludes calls that were
+    /// never sent.
     pub vendor_calls: Series<ResourceOutcomeLabels>,
     /// Vendor calls that failed because of the vendor, the network or the credential.
     pub vendor_failures: Series<FailureLabels>,

@@ -40,7 +40,8 @@ impl Observer for Recorder {
                 self.counts.count_decision(answer, *waited, about, limiter)
             }
             Err(ReplicaError::QueueFull { .. }) => {
-                // Count the rejection under the request's main resource (0), and not under a fallback resource.
+                // Count the rejection under the request's main resource (0), and not under a fallback
+                // resource.
                 let Some(resource) = about.resource(0) else { return };
                 self.counts.count_queue_full(limiter.series_name(resource));
             }
@@ -103,7 +104,8 @@ impl Observer for Recorder {
         metrics.result_bytes.set(gauge_value(totals.result_bytes));
         metrics.counter_bytes.set(gauge_value(totals.counter_bytes));
         metrics.disk_is_low.set(i64::from(status.disk_is_low));
-        // Every node applies these events, but only the leader counts them, so that the sum over all nodes is right.
+        // Every node applies these events, but only the leader counts them, so that the sum over all nodes is
+        // right.
         if progress.is_serving {
             metrics.leases_expired.inc_by(totals.leases_expired.saturating_sub(self.previous_leases_expired));
             metrics
@@ -115,7 +117,8 @@ impl Observer for Recorder {
     }
 }
 
-/// Logs that a call named an operation that its resource does not know. `meant` is a known operation with a similar name.
+/// Logs that a call named an operation that its resource does not know. `meant` is a known operation with a
+/// similar name.
 fn log_unknown_operation(resource: &ResourceName, operation: &Label, meant: Option<&Label>) {
     let advice = match meant {
         Some(meant) => format!("did you mean `{meant}`?"),

@@ -1,11 +1,12 @@
 //! A counter with many series, for labels that users choose.
 //!
-//! A `Family` of `prometheus_client` grows with every new label value, and blocks writers while it is encoded. With thousands of
-//! resources, a scrape would stall the thread that grants permits. [`Series`] bounds the number of series, and encodes a copy of
-//! its list.
+//! A `Family` of `prometheus_client` grows with every new label value, and blocks writers while it is
+//! encoded. With thousands of resources, a scrape would stall the thread that grants permits. [`Series`]
+//! bounds the number of series, and encodes a copy of its list.
 //!
-//! Labels get a separate series while the table has room, and further labels are summed. When the table overflows, nearly idle
-//! series are evicted periodically. The next label that is counted takes a freed place, so busy labels tend to get the places.
+//! Labels get a separate series while the table has room, and further labels are summed. When the table
+//! overflows, nearly idle series are evicted periodically. The next label that is counted takes a freed
+//! place, so busy labels tend to get the places.
 
 use std::{
     fmt,
@@ -25,11 +26,13 @@ use prometheus_client::{
 use tollgate_limiter::Nanos;
 use tollgate_runtime::clock;
 
-/// The maximum number of separate series of a metric. Further labels are counted together, under [`Labels::others`].
-/// This is ten times as many resources as most clusters have, and about a megabyte for each scrape.
+/// The maximum number of separate series of a metric. Further labels are counted together, under
+/// [`Labels::others`]. This is ten times as many resources as most clusters have, and about a megabyte for
+/// each scrape.
 pub const SERIES_MAX: usize = 5_000;
 
-/// The interval between evictions of idle series. It is long because each new series costs memory in the scraper.
+/// The interval between evictions of idle series. It is long because each new series costs memory in the
+/// scraper.
 const EVICTION_INTERVAL: Nanos = Nanos::from_secs(600);
 
 /// The labels that identify a series.
@@ -68,7 +71,8 @@ struct SeriesValue {
     total: AtomicU64,
     /// The value of `total` at the last eviction check.
     total_at_check: AtomicU64,
-    /// Set when the series leaves the table, so that each `CachedCount` that still points to it stops counting.
+    /// Set when the series leaves the table, so that each `CachedCount` that still points to it stops
+    /// counting.
     is_removed: AtomicBool,
 }
 
@@ -100,8 +104,9 @@ impl<L: Labels> Series<L> {
         Series { unit: CountedUnit::Nanoseconds, ..Series::default() }
     }
 
-    /// Adds to the series with these labels. If that series does not exist and the table is full, adds to the overflow series.
-    /// Returns a handle for adding to the same series again, which is empty in case of overflow.
+    /// Adds to the series with these labels. If that series does not exist and the table is full, adds to the
+    /// overflow series. Returns a handle for adding to the same series again, which is empty in case of
+    /// overflow.
     pub fn add(&self, labels: L, amount: u64) -> CachedCount {
         let mut table = self.table.lock();
         let SeriesTable { separate, others, .. } = &mut *table;
@@ -120,7 +125,8 @@ impl<L: Labels> Series<L> {
         cached
     }
 
-    /// Adds through `cached`, without a lock. If that handle is empty or stale, looks the series up and renews the handle.
+    /// Adds through `cached`, without a lock. If that handle is empty or stale, looks the series up and
+    /// renews the handle.
     pub fn add_cached(&self, cached: &mut CachedCount, labels: impl FnOnce() -> L, amount: u64) {
         if !cached.try_add(amount) {
             *cached = self.add(labels(), amount);
@@ -136,8 +142,8 @@ impl<L: Labels> Series<L> {
 }
 
 impl<L: Labels> SeriesTable<L> {
-    /// Evicts nearly idle series if the table has overflowed since the last check. The candidates are the 10% of series that grew
-    /// least. A candidate is evicted only if it grew by at most a tenth of the mean.
+    /// Evicts nearly idle series if the table has overflowed since the last check. The candidates are the 10%
+    /// of series that grew least. A candidate is evicted only if it grew by at most a tenth of the mean.
     fn evict_idle(&mut self, now: Nanos) {
         if now < self.eviction_checked_at + EVICTION_INTERVAL {
             return;

@@ -1,7 +1,8 @@
 //! Tracks the bearer of the current request: the caller that presented a token.
 //!
-//! The bearer is stored in a task-local instead of being passed through some twenty functions. Code that runs outside a request,
-//! such as a task that a service has spawned, has no rights unless it asks for them with [`as_node`].
+//! The bearer is stored in a task-local instead of being passed through some twenty functions. Code that runs
+//! outside a request, such as a task that a service has spawned, has no rights unless it asks for them with
+//! [`as_node`].
 
 use std::{
     future::Future,
@@ -70,13 +71,14 @@ pub fn token() -> Option<TokenId> {
     current().map(|bearer| bearer.id)
 }
 
-/// Returns the team of the current request's access token. Tokens of the same team share their permits, their stored vendor call
-/// results and their quota.
+/// Returns the team of the current request's access token. Tokens of the same team share their permits, their
+/// stored vendor call results and their quota.
 pub fn team() -> Option<TokenId> {
     BEARER.try_with(|bearer| Some(bearer.as_ref()?.team)).ok()?
 }
 
-/// The token that the current request presented, with its id and permissions. `None` if the caller has all rights.
+/// The token that the current request presented, with its id and permissions. `None` if the caller has all
+/// rights.
 pub fn current() -> Option<Arc<Bearer>> {
     BEARER.try_with(Option::clone).unwrap_or_else(|_| Some(NOBODY.clone()))
 }
@@ -89,8 +91,8 @@ pub fn with_current_token(call: Call) -> Call {
     }
 }
 
-/// Runs the future `handler`, so that every call it sends to the leader carries the token of `bearer`. Use it for responses that
-/// are not streamed.
+/// Runs the future `handler`, so that every call it sends to the leader carries the token of `bearer`. Use it
+/// for responses that are not streamed.
 pub fn serve_unary<T>(
     bearer: Option<Arc<Bearer>>,
     handler: impl Future<Output = T>,
@@ -98,8 +100,9 @@ pub fn serve_unary<T>(
     BEARER.scope(bearer, handler)
 }
 
-/// Runs the future `handler`, so that every call it sends to the leader carries the token of `bearer`. The token also stays set
-/// while the response body is polled, because a streamed body sends calls to the leader too.
+/// Runs the future `handler`, so that every call it sends to the leader carries the token of `bearer`. The
+/// token also stays set while the response body is polled, because a streamed body sends calls to the leader
+/// too.
 pub async fn serve<E>(
     bearer: Option<Arc<Bearer>>,
     handler: impl Future<Output = Result<Response<Body>, E>>,

@@ -1,5 +1,6 @@
-//! Caches resource definitions on a node. A permit request can state the URL path of its vendor call, and `grpc/routes.rs` then
-//! needs the definition to derive the call's operation and cost. The cache avoids a query to the replica for each such request.
+//! Caches resource definitions on a node. A permit request can state the URL path of its vendor call, and
+//! `grpc/routes.rs` then needs the definition to derive the call's operation and cost. The cache avoids a
+//! query to the replica for each such request.
 
 use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
@@ -40,7 +41,8 @@ impl Default for DefinitionCache {
 }
 
 impl DefinitionCache {
-    /// Returns a resource's cached definition, or fetches and caches it. Uses a stale entry if the fetch fails.
+    /// Returns a resource's cached definition, or fetches and caches it. Uses a stale entry if the fetch
+    /// fails.
     pub(crate) async fn get_or_fetch(&self, router: &Router, name: &ResourceName) -> Lookup {
         let now = Instant::now();
         let mut stale = None;
@@ -53,7 +55,8 @@ impl DefinitionCache {
             stale = Some(cached.resource.clone());
         }
 
-        // The query carries no token: a token that may acquire permits need not be allowed to read definitions.
+        // The query carries no token: a token that may acquire permits need not be allowed to read
+        // definitions.
         match router.call_local_first(Call::Query(Query::Resource(name.clone())), READ_TIMEOUT).await {
             Ok(Reply::Resource(Some(stored))) => {
                 let resource = Arc::new(stored.resource);
@@ -67,7 +70,8 @@ impl DefinitionCache {
                 Ok(None)
             }
             Err(_) if stale.is_some() => Ok(stale),
-            // Report any failure as `NoLeader`, which tells the client that its request was not executed and is safe to retry.
+            // Report any failure as `NoLeader`, which tells the client that its request was not executed and
+            // is safe to retry.
             Err(_) => Err(ReplicaError::NoLeader),
         }
     }

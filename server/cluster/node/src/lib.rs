@@ -1,6 +1,7 @@
 //! The Tollgate node: serves the Raft-replicated limiter over gRPC and HTTP.
 //!
-//! [`server`] starts and stops a node. `docs/internals/architecture.md` traces one call through the other modules.
+//! [`server`] starts and stops a node. `docs/internals/architecture.md` traces one call through the other
+//! modules.
 //!
 //! The head of the crate `tollgate-model` defines the terms, such as key, budget and template.
 

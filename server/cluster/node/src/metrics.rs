@@ -42,7 +42,8 @@ pub struct FeedbackLabels {
 pub struct Metrics {
     /// The metrics of the node's replica.
     pub replica: tollgate_metrics::Metrics,
-    /// Vendor responses that clients reported, by HTTP status. They are counted on the node that the client called.
+    /// Vendor responses that clients reported, by HTTP status. They are counted on the node that the client
+    /// called.
     pub feedback: Family<FeedbackLabels, Counter>,
     /// Calls to which this node responded, by method and status.
     pub calls: Family<CallLabels, Counter>,
@@ -54,7 +55,8 @@ pub struct Metrics {
     pub ready: Gauge,
     /// Requests that were refused because they had no valid token.
     pub unauthenticated: Counter,
-    /// Permit requests that were rejected because their token had used up its share of the cluster's capacity.
+    /// Permit requests that were rejected because their token had used up its share of the cluster's
+    /// capacity.
     pub token_quota_exceeded: TokenRefusals,
     /// Metrics of certificates and TLS handshakes.
     pub tls: TlsMetrics,

@@ -39,7 +39,8 @@ pub fn routes(node: Node, registry: Arc<Registry>) -> Router {
         .with_state(node)
 }
 
-/// Middleware that requires read permission on all resources, if the node requires tokens. It does not apply to health probes.
+/// Middleware that requires read permission on all resources, if the node requires tokens. It does not apply
+/// to health probes.
 async fn require_token(State(node): State<Node>, request: Request, next: Next) -> Response {
     match access_error(&node, request.headers(), RemotePeer::of(request.extensions())).await {
         Some((code, problem)) => {
@@ -49,8 +50,8 @@ async fn require_token(State(node): State<Node>, request: Request, next: Next) -
     }
 }
 
-/// Returns the status and message of the error if the caller may not read the metrics. `remote_peer` describes the
-/// caller's end of the connection.
+/// Returns the status and message of the error if the caller may not read the metrics. `remote_peer`
+/// describes the caller's end of the connection.
 async fn access_error(
     node: &Node,
     headers: &HeaderMap,
@@ -96,8 +97,8 @@ async fn metrics(
     registry: Arc<Registry>,
     scrape_lock: Arc<Mutex<()>>,
 ) -> Response {
-    // Set the readiness gauge here, at each scrape. The replica sets the other gauges, but does not know when its node is
-    // shutting down.
+    // Set the readiness gauge here, at each scrape. The replica sets the other gauges, but does not know when
+    // its node is shutting down.
     node.metrics.ready.set(i64::from(readiness::check(&node).is_ok()));
     node.metrics.token_quota_exceeded.remove_revoked(&node.status.borrow().tokens);
     // Serve one scrape at a time, so that concurrent scrapes do not take CPU from the replica.

@@ -48,17 +48,19 @@ pub struct Node {
     pub traces: Traces,
     /// Vendors without a preset, for which a warning has already been logged.
     pub unknown_vendors: UnknownVendors,
-    /// Allows only one search at a time for a similar resource name to suggest in a "not found" error. If many workers call a
-    /// deleted resource, most of their calls then skip the search.
+    /// Allows only one search at a time for a similar resource name to suggest in a "not found" error. If
+    /// many workers call a deleted resource, most of their calls then skip the search.
     pub name_suggestion_slot: Arc<Semaphore>,
-    /// Cancelled when the node is asked to stop. The node then reports that it is not ready, but still serves. Cancelling
-    /// `stopping` cancels this too.
+    /// Cancelled when the node is asked to stop. The node then reports that it is not ready, but still
+    /// serves. Cancelling `stopping` cancels this too.
     pub draining: CancellationToken,
-    /// Cancelled when the node begins to shut down, which ends open streams and the requests that wait in the queue.
+    /// Cancelled when the node begins to shut down, which ends open streams and the requests that wait in the
+    /// queue.
     pub stopping: CancellationToken,
 }
 
-/// Vendors that resources name, but for which this node has no preset. The number of resources bounds the size of the set.
+/// Vendors that resources name, but for which this node has no preset. The number of resources bounds the
+/// size of the set.
 #[derive(Clone, Debug, Default)]
 pub struct UnknownVendors(Arc<Mutex<BTreeSet<Label>>>);
 

@@ -1,7 +1,8 @@
 //! Tracks a stream's calls in flight by id, and limits their number.
 //!
-//! A client's stream has such a table, and so does each end of the stream between a follower and the leader. Requests that may
-//! wait in the queue have a separate limit, so that they cannot crowd out the releases that would free their slots.
+//! A client's stream has such a table, and so does each end of the stream between a follower and the leader.
+//! Requests that may wait in the queue have a separate limit, so that they cannot crowd out the releases that
+//! would free their slots.
 
 use foldhash::HashMap;
 
@@ -26,7 +27,8 @@ struct CallLimit {
 }
 
 impl<T> OpenCalls<T> {
-    /// Creates an empty table with separate limits for calls that are decided at once and for calls that may wait.
+    /// Creates an empty table with separate limits for calls that are decided at once and for calls that may
+    /// wait.
     pub fn new(immediate_max: usize, waiting_max: usize) -> OpenCalls<T> {
         OpenCalls {
             by_id: HashMap::default(),
@@ -35,7 +37,8 @@ impl<T> OpenCalls<T> {
         }
     }
 
-    /// Counts a call against the limit on calls in flight, before it is inserted. Returns `false` if the limit has been reached.
+    /// Counts a call against the limit on calls in flight, before it is inserted. Returns `false` if the
+    /// limit has been reached.
     pub fn admit(&mut self, may_wait: bool) -> bool {
         let limit = self.limit(may_wait);
         if limit.open >= limit.max {
@@ -57,8 +60,8 @@ impl<T> OpenCalls<T> {
         Some(value)
     }
 
-    /// Removes a call whose reply has arrived, and lowers the count of calls in flight. The count is lowered even if `id` is no
-    /// longer in the map, which can happen when two calls use the same id.
+    /// Removes a call whose reply has arrived, and lowers the count of calls in flight. The count is lowered
+    /// even if `id` is no longer in the map, which can happen when two calls use the same id.
     pub fn finish(&mut self, id: u64, may_wait: bool) {
         self.by_id.remove(&id);
         self.limit(may_wait).open -= 1;
@@ -71,7 +74,8 @@ impl<T> OpenCalls<T> {
         std::mem::take(&mut self.by_id).into_iter().map(|(id, entry)| (id, entry.value))
     }
 
-    /// Returns how many more calls can be admitted. Calls that may wait in the queue have a separate limit, and are not counted.
+    /// Returns how many more calls can be admitted. Calls that may wait in the queue have a separate limit,
+    /// and are not counted.
     pub fn room(&self) -> usize {
         self.immediate.max - self.immediate.open
     }

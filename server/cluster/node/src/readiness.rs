@@ -1,12 +1,12 @@
-//! Readiness: whether this node should be sent calls. Liveness is separate and never depends on the quorum, because restarting
-//! nodes does not help a cluster that has lost its quorum.
+//! Readiness: whether this node should be sent calls. Liveness is separate and never depends on the quorum,
+//! because restarting nodes does not help a cluster that has lost its quorum.
 
 use tollgate_replica::{handle::Status, members::NodeId};
 
 use crate::{node::Node, transport::connectivity::Connectivity};
 
-/// Maximum number of committed log entries that a node may have left to apply and still report that it is ready. At full load,
-/// the cluster writes this many in less than a second.
+/// Maximum number of committed log entries that a node may have left to apply and still report that it is
+/// ready. At full load, the cluster writes this many in less than a second.
 pub const LAG_MAX: u64 = 10_000;
 
 /// Why a node is not ready.
@@ -18,7 +18,8 @@ pub enum NotReady {
     /// The node was removed from the cluster, or is waiting to be added.
     #[error("this node is not a member of the cluster")]
     NotAMember,
-    /// The node is replacing another node and does not vote yet, so the cluster cannot tolerate losing a further node.
+    /// The node is replacing another node and does not vote yet, so the cluster cannot tolerate losing a
+    /// further node.
     #[error("this node is catching up to replace node {0}")]
     Replacing(NodeId),
     /// The node is low on disk space, so it could not write grants as the leader.
@@ -30,7 +31,8 @@ pub enum NotReady {
     /// The node cannot connect to enough members to form a quorum.
     #[error("no leader is known: this node cannot connect to {}", .0.join("; nor to "))]
     CutOff(Vec<String>),
-    /// The node can connect to other members, but no member connects to it, so a leader could not reach it either.
+    /// The node can connect to other members, but no member connects to it, so a leader could not reach it
+    /// either.
     #[error(
         "no leader is known: no other node connects to this one, which the cluster has at {0}: correct that address \
          (`tollgate cluster update`), or allow their connections in the firewall"

@@ -1,12 +1,12 @@
 //! Forwards calls to the leader, which is this node or another one, so that clients can call any node.
 //!
-//! The router hides the search for the leader. It tries the leader that a reply names, and waits for elections to end. It retries
-//! a call that had no effect, or that is safe to repeat. If the leader is lost during a call that is not safe to repeat, the
-//! router returns [`ReplicaError::OutcomeUnknown`].
+//! The router hides the search for the leader. It tries the leader that a reply names, and waits for
+//! elections to end. It retries a call that had no effect, or that is safe to repeat. If the leader is lost
+//! during a call that is not safe to repeat, the router returns [`ReplicaError::OutcomeUnknown`].
 //!
-//! The leader is likely to change while a request waits in the queue. A retry states the time that the request has
-//! waited, so that it keeps its place in the queue. If the client gave no request id, the router generates one, so that
-//! such a request can always be retried.
+//! The leader is likely to change while a request waits in the queue. A retry states the time that the
+//! request has waited, so that it keeps its place in the queue. If the client gave no request id, the router
+//! generates one, so that such a request can always be retried.
 
 mod batch;
 mod routed_call;
@@ -34,12 +34,12 @@ use crate::actor;
 
 /// How long a call may spend finding a leader, counted from its arrival at this node.
 ///
-/// If the cluster has no quorum, the call fails after this time, even if its deadline is later. If the leader is lost while a
-/// permit request waits in its queue, this time starts again.
+/// If the cluster has no quorum, the call fails after this time, even if its deadline is later. If the leader
+/// is lost while a permit request waits in its queue, this time starts again.
 pub const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause before a retry. It is short compared with an election, but prevents a busy loop if two nodes each name the other as
-/// the leader.
+/// The pause before a retry. It is short compared with an election, but prevents a busy loop if two nodes
+/// each name the other as the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The id of a call that is routed alone. Ids only tell apart the calls of a batch or a stream.
@@ -49,8 +49,9 @@ const SINGLE_CALL_ID: u64 = 0;
 pub trait Forward: Send + Sync {
     /// Forwards calls to another node, in this order. Dropping the replies cancels the calls on that node.
     ///
-    /// A call fails with `NotLeader`, naming no other leader, if there is no connection; it then had no effect. It fails with
-    /// `OutcomeUnknown` if the connection or that node's leadership is lost while the call is in flight.
+    /// A call fails with `NotLeader`, naming no other leader, if there is no connection; it then had no
+    /// effect. It fails with `OutcomeUnknown` if the connection or that node's leadership is lost while the
+    /// call is in flight.
     fn forward(&self, to: NodeId, calls: Vec<Call>) -> Replies;
 }
 
@@ -69,20 +70,22 @@ impl Router {
         Router { own_id, status: replica.status(), replica, others }
     }
 
-    /// Sends a call to the leader, and waits up to `timeout` for the reply. Dropping the future cancels the call, and
-    /// an undelivered grant is given back.
+    /// Sends a call to the leader, and waits up to `timeout` for the reply. Dropping the future cancels the
+    /// call, and an undelivered grant is given back.
     ///
     /// # Errors
     ///
-    /// Any [`ReplicaError`] except `NotLeader`, which the router handles. It is [`ReplicaError::NoLeader`] if no leader is found
-    /// within [`LEADERLESS_TIMEOUT`], [`ReplicaError::DeadlineExceeded`] if the timeout expires while a leader has the call, and
-    /// [`ReplicaError::OutcomeUnknown`] if the leader is lost and the call is not safe to repeat.
+    /// Any [`ReplicaError`] except `NotLeader`, which the router handles. It is [`ReplicaError::NoLeader`] if
+    /// no leader is found within [`LEADERLESS_TIMEOUT`], [`ReplicaError::DeadlineExceeded`] if the timeout
+    /// expires while a leader has the call, and [`ReplicaError::OutcomeUnknown`] if the leader is lost and
+    /// the call is not safe to repeat.
     pub async fn call(&self, call: Call, timeout: Duration) -> ReplyResult {
         self.route(&mut RoutedCall::new(SINGLE_CALL_ID, call, Deadline::now(), timeout)).await
     }
 
-    /// Sends calls to the leader in one batch, in this order. Each gets the reply that [`Router::call`] would return, within
-    /// its own timeout, as soon as it is decided. Dropping the batch cancels the calls that are open.
+    /// Sends calls to the leader in one batch, in this order. Each gets the reply that [`Router::call`] would
+    /// return, within its own timeout, as soon as it is decided. Dropping the batch cancels the calls that
+    /// are open.
     pub fn call_batch(&self, calls: Vec<RoutedCall>) -> RoutedBatch {
         RoutedBatch::send(self.clone(), calls)
     }
@@ -97,7 +100,8 @@ impl Router {
         self.replica.copy_state().await
     }
 
-    /// Returns the usage of all resources from this node's own state. Blocks the thread: see [`ReplicaHandle::figures`].
+    /// Returns the usage of all resources from this node's own state. Blocks the thread: see
+    /// [`ReplicaHandle::figures`].
     pub fn local_figures(&self) -> Option<Figures> {
         self.replica.figures()
     }
@@ -111,7 +115,8 @@ impl Router {
         with_deadline(Deadline::after(timeout), self.send(self.own_id, vec![call]).single_reply()).await
     }
 
-    /// Sends calls to this node's own replica in one batch. A call that fails or is not answered in time yields `None`.
+    /// Sends calls to this node's own replica in one batch. A call that fails or is not answered in time
+    /// yields `None`.
     pub async fn call_all_here(&self, calls: Vec<Call>, timeout: Duration) -> Vec<Option<Reply>> {
         let mut found = vec![None; calls.len()];
         let mut replies = self.send(self.own_id, calls);
@@ -136,8 +141,8 @@ impl Router {
         match self.call_here(call.clone(), timeout).await {
             Err(ReplicaError::NotLeader { .. }) => {
                 let mut routed = RoutedCall::new(SINGLE_CALL_ID, call, Deadline::now(), deadline.left());
-                // Send the call without the caller's token, as in the local attempt. Otherwise the call would need more
-                // permissions whenever the leader has to answer it.
+                // Send the call without the caller's token, as in the local attempt. Otherwise the call would
+                // need more permissions whenever the leader has to answer it.
                 routed.token = None;
                 self.route(&mut routed).await
             }
@@ -165,8 +170,8 @@ impl Router {
         }
     }
 
-    /// Finds the leader for the next attempt: the leader that the last reply named, or the leader that this node knows, or a
-    /// leader that is elected before the retry deadline. Pauses first if this is a retry.
+    /// Finds the leader for the next attempt: the leader that the last reply named, or the leader that this
+    /// node knows, or a leader that is elected before the retry deadline. Pauses first if this is a retry.
     async fn find_leader(&self, call: &RoutedCall) -> Option<NodeId> {
         if call.is_retry {
             call.retry_deadline().bound(tokio::time::sleep(RETRY_PAUSE)).await?;
@@ -187,11 +192,12 @@ impl Router {
         self.status.borrow().leader
     }
 
-    /// Sends calls to the node `to`, unless a call needs a newer `LogVersion` than all members support. An older leader would
-    /// silently ignore that call's new fields. So the calls then go to this node's own replica, which responds with an error that
-    /// names the members to upgrade.
+    /// Sends calls to the node `to`, unless a call needs a newer `LogVersion` than all members support. An
+    /// older leader would silently ignore that call's new fields. So the calls then go to this node's own
+    /// replica, which responds with an error that names the members to upgrade.
     fn send(&self, to: NodeId, mut calls: Vec<Call>) -> Replies {
-        // Attach the sender's identity to calls that the audit log records. Log versions before `AUDIT` have no audit log.
+        // Attach the sender's identity to calls that the audit log records. Log versions before `AUDIT` have
+        // no audit log.
         if calls.iter().any(Call::is_audited) && self.log_version_in_use() >= LogVersion::AUDIT {
             calls = calls.into_iter().map(actor::attach_actor).collect();
         }

@@ -1,7 +1,7 @@
 //! Starts one node, runs it, and shuts it down.
 //!
-//! The parts start in dependency order: ports, data directory, id, replica handle, transport, replica, services. They shut down in
-//! reverse order (`shutdown.rs`).
+//! The parts start in dependency order: ports, data directory, id, replica handle, transport, replica,
+//! services. They shut down in reverse order (`shutdown.rs`).
 
 mod advertised;
 mod bind;
@@ -55,15 +55,17 @@ pub struct Server {
     node: Node,
     replica: ReplicaHandle,
     addresses: Listen,
-    /// How long the node keeps serving after it is asked to stop, so that load balancers can notice that it is not ready.
+    /// How long the node keeps serving after it is asked to stop, so that load balancers can notice that it
+    /// is not ready.
     drain_time: Duration,
     /// The task that runs the Raft replica.
     running: Running,
     transport: Arc<Transport>,
-    /// Receives the reason if the other nodes report that this node does not belong to the cluster. The node must then stop.
+    /// Receives the reason if the other nodes report that this node does not belong to the cluster. The node
+    /// must then stop.
     expelled: mpsc::Receiver<Expelled>,
-    /// A task that probes the configured peers while this node is a single-node cluster. If a peer belongs to another cluster,
-    /// the task returns that peer's address, and the node must stop.
+    /// A task that probes the configured peers while this node is a single-node cluster. If a peer belongs to
+    /// another cluster, the task returns that peer's address, and the node must stop.
     conflict_search: AbortOnDropHandle<Option<String>>,
     ports: ServedPorts,
     pool: ThreadPool,
@@ -78,12 +80,13 @@ struct ServedPorts {
 }
 
 impl Server {
-    /// Starts a node. It listens when this returns, and responds to calls as soon as the cluster has a leader. A node without an
-    /// id first waits until it has founded or joined a cluster.
+    /// Starts a node. It listens when this returns, and responds to calls as soon as the cluster has a
+    /// leader. A node without an id first waits until it has founded or joined a cluster.
     ///
     /// # Errors
     ///
-    /// Fails if a preset is invalid, a port is in use, the data directory is unusable, or the log or a snapshot cannot be read.
+    /// Fails if a preset is invalid, a port is in use, the data directory is unusable, or the log or a
+    /// snapshot cannot be read.
     pub async fn start(config: Config) -> Result<Server, ServerError> {
         // Check the configured files and ports before touching the data directory.
         let presets = load_presets(&config)?;
@@ -99,8 +102,8 @@ impl Server {
 
         // Find this node's identity. A new node waits here until it has founded or joined a cluster.
         let (mut data_dir, mut conflict_check) = standalone::open_data_dir(&config)?;
-        // A node that has only run alone must not serve while its peers form another cluster, because both would grant the full
-        // limits. While it waits, it uses the ports to report the reason.
+        // A node that has only run alone must not serve while its peers form another cluster, because both
+        // would grant the full limits. While it waits, it uses the ports to report the reason.
         if let ConflictCheck::Needed(conflicts) = &mut conflict_check {
             ports = standalone::wait_while_conflicting(&config, conflicts, ports, &tls, &metrics).await?;
         }
@@ -130,7 +133,8 @@ impl Server {
         let node_config = node_config(&config, data_dir.founders()?);
         let running = driver::start(node_config, data_dir, inbox, transport.clone(), recorder)?;
 
-        // In the background, compare the configuration with the recorded members, and keep looking for a second cluster.
+        // In the background, compare the configuration with the recorded members, and keep looking for a
+        // second cluster.
         tokio::spawn(reconcile::reconcile(config.clone(), this_member, replica.clone(), transport.dialer()));
         let conflict_search =
             standalone::spawn_conflict_search(&config, conflict_check, transport.dialer(), replica.status());
@@ -232,8 +236,8 @@ fn serve_ports(
     let client_port =
         port::serve(CLIENTS, ports.client, tls.client, http::services(node.clone()), threads, metrics);
     let peer_routes = peer_routes(transport, threads);
-    // Serve the peer port on the replica's own thread, so that client traffic on the other threads cannot delay Raft
-    // messages.
+    // Serve the peer port on the replica's own thread, so that client traffic on the other threads cannot
+    // delay Raft messages.
     let peer_port = port::serve(PEERS, ports.peer, tls.peer, peer_routes, &Threads::current(), metrics);
     // `WATCHERS` are the callers of the HTTP port: metrics scrapers and health probes.
     let http_routes = monitoring::routes(node.clone(), Arc::new(registry));
@@ -252,7 +256,8 @@ fn warn_about_access(config: &Config, addresses: Listen, replica: &ReplicaHandle
     }
 }
 
-/// This node's peer address. An address in the configured member list takes precedence over the advertised address.
+/// This node's peer address. An address in the configured member list takes precedence over the advertised
+/// address.
 fn own_peer_address(config: &Config, this_member: &Member) -> String {
     let configured = config.members.iter().find(|member| member.id == this_member.id);
     configured.unwrap_or(this_member).peer_address.clone()
@@ -282,7 +287,8 @@ fn log_serving(config: &Config, id: NodeId, addresses: Listen) {
 /// Loads the built-in and the configured presets, and logs which files are used.
 fn load_presets(config: &Config) -> Result<Presets, PresetFileError> {
     let Loaded { presets, files } = preset::load(&config.presets)?;
-    // Call this only for its side effect: it parses all presets now, so that no request has to wait for the parsing.
+    // Call this only for its side effect: it parses all presets now, so that no request has to wait for the
+    // parsing.
     presets.unusual_headers();
     for PresetFile { path, vendor, replaces_embedded } in files {
         let suffix = if replaces_embedded { ", replacing the built-in preset" } else { "" };
@@ -291,10 +297,11 @@ fn load_presets(config: &Config) -> Result<Presets, PresetFileError> {
     Ok(presets)
 }
 
-/// Builds the replica's configuration. `founders` are the cluster's initial members, as stored in the data directory. They are
-/// used only if the configuration lists no members.
+/// Builds the replica's configuration. `founders` are the cluster's initial members, as stored in the data
+/// directory. They are used only if the configuration lists no members.
 fn node_config(config: &Config, founders: Option<Members>) -> NodeConfig {
-    // A node that knows the initial members founds the cluster with them. Any other node joins an existing cluster.
+    // A node that knows the initial members founds the cluster with them. Any other node joins an existing
+    // cluster.
     let beginning = if config.members.is_empty() {
         founders.map_or(Beginning::Join, Beginning::Found)
     } else {
@@ -329,7 +336,8 @@ pub async fn serve(config: Config) -> Result<(), ServerError> {
         let stop = signals.first.cancelled();
         let skip_drain = signals.second.cancelled();
         match server.run_until(stop, skip_drain).await {
-            // Restart the node instead of exiting. `Server::start` then waits until the other cluster is gone.
+            // Restart the node instead of exiting. `Server::start` then waits until the other cluster is
+            // gone.
             Err(error @ ServerError::SecondCluster(_)) => warn!("{error}, so this node has stopped serving"),
             ended => return ended,
         }

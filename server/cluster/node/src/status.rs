@@ -1,5 +1,5 @@
-//! The one table that maps errors to gRPC statuses. The reasons are part of the public API: they are listed at the head of
-//! `permit.proto`, and with each method.
+//! The one table that maps errors to gRPC statuses. The reasons are part of the public API: they are listed
+//! at the head of `permit.proto`, and with each method.
 
 use std::{collections::HashMap, fmt, time::Duration};
 
@@ -17,19 +17,20 @@ use tonic_types::{ErrorDetails, FieldViolation, QuotaViolation, StatusExt};
 /// The domain of every `ErrorInfo`.
 pub const DOMAIN: &str = "tollgate";
 
-/// The key of a gRPC `ErrorInfo` metadata entry that says what a rejected field conflicts with. The entry's value is `fields`
-/// (other fields of the request) or `resource` (the resource's definition).
+/// The key of a gRPC `ErrorInfo` metadata entry that says what a rejected field conflicts with. The entry's
+/// value is `fields` (other fields of the request) or `resource` (the resource's definition).
 pub const CONFLICTS_WITH: &str = "conflicts_with";
 
 const RESOURCE_NOT_FOUND: &str = "RESOURCE_NOT_FOUND";
 
-/// Size limits of one error: the number of invalid fields listed, and the bytes of each text. Errors are sent in headers, of which
-/// clients accept 8 KiB.
+/// Size limits of one error: the number of invalid fields listed, and the bytes of each text. Errors are sent
+/// in headers, of which clients accept 8 KiB.
 const VIOLATIONS_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 256;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// Why a call failed. It becomes a gRPC status for a whole RPC, or a [`v1::CallError`] for one call in a batch or stream.
+/// Why a call failed. It becomes a gRPC status for a whole RPC, or a [`v1::CallError`] for one call in a
+/// batch or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     code: Code,
@@ -72,7 +73,8 @@ impl Failure {
         Failure { detail, ..self }
     }
 
-    /// Prefixes the message of a `NOT_FOUND` error with the name of the missing item. Leaves other errors unchanged.
+    /// Prefixes the message of a `NOT_FOUND` error with the name of the missing item. Leaves other errors
+    /// unchanged.
     pub fn with_missing_name(mut self, name: &str) -> Failure {
         if self.code == Code::NotFound {
             self.message = format!("{}: {}", clip(name), self.message);
@@ -80,8 +82,9 @@ impl Failure {
         self
     }
 
-    /// Returns the name of the missing resource, or `None` if this is not a "resource not found" error. `requested` is the
-    /// request's main resource. It is returned unless the error is about one of the request's fallback resources.
+    /// Returns the name of the missing resource, or `None` if this is not a "resource not found" error.
+    /// `requested` is the request's main resource. It is returned unless the error is about one of the
+    /// request's fallback resources.
     pub fn missing_resource<'a>(&'a self, requested: &'a str) -> Option<&'a str> {
         match &self.detail {
             Detail::MissingFallback(fallback) => Some(fallback),
@@ -96,7 +99,8 @@ impl Failure {
         self
     }
 
-    /// Logs and creates the error for a reply whose type does not match the call. The cause is a version mismatch or a bug.
+    /// Logs and creates the error for a reply whose type does not match the call. The cause is a version
+    /// mismatch or a bug.
     pub fn mismatch(reply: &impl fmt::Debug) -> Failure {
         tracing::error!(?reply, "the type of a reply does not match its call");
         Failure::new(Code::Internal, "INTERNAL", "the cluster's reply does not match the call")
@@ -112,7 +116,8 @@ impl Failure {
                 details.add_bad_request_violation(clip(&violation.field), clip(&violation.problem));
             }
             Detail::Fields(violations) => {
-                // A contradiction is a value that may be valid by itself, but not together with the other fields.
+                // A contradiction is a value that may be valid by itself, but not together with the other
+                // fields.
                 if violations.iter().all(|violation| violation.is_contradiction) {
                     details.set_error_info(self.reason, DOMAIN, conflicts_with("fields"));
                 }
@@ -152,8 +157,8 @@ impl Failure {
         }
     }
 
-    /// The error for a permit request on a connection or stream that already has `max` requests waiting in the queue. More
-    /// waiting requests would leave no room for the client's other calls, such as releases.
+    /// The error for a permit request on a connection or stream that already has `max` requests waiting in
+    /// the queue. More waiting requests would leave no room for the client's other calls, such as releases.
     pub fn too_many_waiting(place: &str, max: usize) -> Failure {
         let problem = format_args!(
             "this {place} already has the maximum of {max} waiting requests: wait for some to finish, or open another {place}"
@@ -168,14 +173,16 @@ impl Failure {
         Failure::overloaded(problem)
     }
 
-    /// The error for a batched request that is still queued when the batch's response must be sent. The response cannot wait
-    /// longer, because the permits already granted to the batch's other requests would expire.
+    /// The error for a batched request that is still queued when the batch's response must be sent. The
+    /// response cannot wait longer, because the permits already granted to the batch's other requests would
+    /// expire.
     pub fn others_were_granted() -> Failure {
         let problem = "other requests in this batch were granted and cannot wait for this one: send it again with waited_for";
         Failure::overloaded(problem)
     }
 
-    /// The error for a request about deferred calls (vendor calls that a proxy has stored) that no running proxy has reported.
+    /// The error for a request about deferred calls (vendor calls that a proxy has stored) that no running
+    /// proxy has reported.
     pub fn no_proxy() -> Failure {
         let problem = "no running proxy has reported such deferred calls for this resource";
         Failure::new(Code::FailedPrecondition, "NO_PROXY", problem)
@@ -336,7 +343,8 @@ impl From<MemberRefusal> for Failure {
     }
 }
 
-/// Returns a random duration from `delay` to twice `delay`, so that clients that were refused together do not retry together.
+/// Returns a random duration from `delay` to twice `delay`, so that clients that were refused together do not
+/// retry together.
 fn jittered(delay: Nanos) -> Nanos {
     delay + Nanos(rand::random_range(0..=delay.0))
 }

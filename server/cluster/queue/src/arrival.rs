@@ -4,16 +4,16 @@ use tollgate_limiter::Nanos;
 
 use super::{QueueTime, WaiterId};
 
-/// A request's position in the order of arrival. Requests that arrived at the same time are ordered by when they entered the
-/// queue.
+/// A request's position in the order of arrival. Requests that arrived at the same time are ordered by when
+/// they entered the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Arrival {
     pub at: ArrivedAt,
     pub id: WaiterId,
 }
 
-/// When a request began to wait, in nanoseconds of the leader's clock. Negative if the request was already waiting on another
-/// node before that clock started.
+/// When a request began to wait, in nanoseconds of the leader's clock. Negative if the request was already
+/// waiting on another node before that clock started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ArrivedAt(pub i64);
 
@@ -25,7 +25,8 @@ impl ArrivedAt {
         ArrivedAt(now_ns - waited_ns)
     }
 
-    /// When the request entered this queue, given that it had already waited for the duration `waited` in earlier attempts.
+    /// When the request entered this queue, given that it had already waited for the duration `waited` in
+    /// earlier attempts.
     pub fn entered_at(self, waited: Nanos) -> Nanos {
         Nanos(u64::try_from(self.0.saturating_add_unsigned(waited.0)).unwrap_or(0))
     }

@@ -1,16 +1,17 @@
-//! Fair ordering of the consumers that wait in one line at one priority, by start-time fair queueing (Goyal, Vin, Cheng 1996,
-//! "Start-time fair queueing").
+//! Fair ordering of the consumers that wait in one line at one priority, by start-time fair queueing (Goyal,
+//! Vin, Cheng 1996, "Start-time fair queueing").
 //!
-//! Each consumer has a tag, the virtual time at which its next request starts. The smallest tag is served first. A grant advances
-//! the consumer's tag by the request's cost divided by the consumer's weight, so shares are measured by cost. Virtual time is the
-//! tag of the last request that was granted in tag order. A consumer that begins to wait starts no earlier than the current
-//! virtual time, so being idle earns no credit. A new consumer also starts no earlier than the consumers that already wait, so it
-//! is at best served second.
+//! Each consumer has a tag, the virtual time at which its next request starts. The smallest tag is served
+//! first. A grant advances the consumer's tag by the request's cost divided by the consumer's weight, so
+//! shares are measured by cost. Virtual time is the tag of the last request that was granted in tag order. A
+//! consumer that begins to wait starts no earlier than the current virtual time, so being idle earns no
+//! credit. A new consumer also starts no earlier than the consumers that already wait, so it is at best
+//! served second.
 //!
 //! Only grants are charged, so a consumer gains and loses nothing by leaving the queue.
 //!
-//! For example, if consumer A has weight 2 and B has weight 1, a grant of equal cost advances A's tag half as far. So A gets two
-//! permits for each permit of B.
+//! For example, if consumer A has weight 2 and B has weight 1, a grant of equal cost advances A's tag half as
+//! far. So A gets two permits for each permit of B.
 
 #[cfg(test)]
 mod consistency;
@@ -21,17 +22,18 @@ use tollgate_limiter::Label;
 
 use super::{arrival::Arrival, flow::FlowId};
 
-/// A timestamp in the virtual time of fair queueing. Each grant advances its consumer's tag by the request's cost, and the
-/// consumer with the smallest tag is served next. Costs are below 2^40 and are scaled by 2^32, so 2^56 of them fit without
-/// overflow.
+/// A timestamp in the virtual time of fair queueing. Each grant advances its consumer's tag by the request's
+/// cost, and the consumer with the smallest tag is served next. Costs are below 2^40 and are scaled by 2^32,
+/// so 2^56 of them fit without overflow.
 type Tag = u128;
 
-/// How far one unit of cost advances the fair-queueing tag (virtual time) of a consumer with weight 1. Weights are at most 1,000,
-/// so dividing by a weight loses almost no precision.
+/// How far one unit of cost advances the fair-queueing tag (virtual time) of a consumer with weight 1.
+/// Weights are at most 1,000, so dividing by a weight loses almost no precision.
 const UNIT: Tag = 1 << 32;
 
-/// The maximum number of consumers without waiting requests that are remembered because they recently got more than their fair
-/// share. Beyond this, the consumers with the smallest excess are forgotten, and so no longer have to make up for it.
+/// The maximum number of consumers without waiting requests that are remembered because they recently got
+/// more than their fair share. Beyond this, the consumers with the smallest excess are forgotten, and so no
+/// longer have to make up for it.
 const IDLE_MAX: usize = 1_024;
 
 /// The order in which the consumers of one wait line and priority are served.
@@ -39,11 +41,11 @@ const IDLE_MAX: usize = 1_024;
 pub(crate) struct FairOrder {
     virtual_time: Tag,
     shares: BTreeMap<Label, ConsumerShare>,
-    /// The consumers that wait in this wait line, in serving order: by fair-queueing tag (usage divided by weight), and then by
-    /// the arrival of their oldest request.
+    /// The consumers that wait in this wait line, in serving order: by fair-queueing tag (usage divided by
+    /// weight), and then by the arrival of their oldest request.
     order: BTreeSet<(Tag, Arrival, Label)>,
-    /// The consumers that have no requests in this wait line, but are remembered because they recently got more than their fair
-    /// share: their tags are ahead of virtual time.
+    /// The consumers that have no requests in this wait line, but are remembered because they recently got
+    /// more than their fair share: their tags are ahead of virtual time.
     idle: BTreeSet<(Tag, Label)>,
 }
 
@@ -55,8 +57,8 @@ struct ConsumerShare {
     flows: BTreeMap<Arrival, FlowId>,
 }
 
-/// The sort key of a request in fair queueing: first its consumer's tag (usage divided by weight), then its arrival. The smallest
-/// value is served first.
+/// The sort key of a request in fair queueing: first its consumer's tag (usage divided by weight), then its
+/// arrival. The smallest value is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FairRank {
     tag: Tag,
@@ -94,8 +96,9 @@ impl FairOrder {
         });
     }
 
-    /// Records the consumer's position in this limit's fair order, as if it began to wait here now. Its request actually waits
-    /// for another limit, but may have to wait for this limit later, and then starts from the recorded position.
+    /// Records the consumer's position in this limit's fair order, as if it began to wait here now. Its
+    /// request actually waits for another limit, but may have to wait for this limit later, and then starts
+    /// from the recorded position.
     pub fn remember_rank(&mut self, consumer: &Label, seniority: Seniority) {
         let tag = self.start_tag(consumer, seniority);
         self.update_share(consumer, |share| share.tag = tag);
@@ -117,13 +120,13 @@ impl FairOrder {
         });
     }
 
-    /// Counts a granted request of cost `amount` against the consumer's fair share, whether or not the request waited in this
-    /// wait line.
+    /// Counts a granted request of cost `amount` against the consumer's fair share, whether or not the
+    /// request waited in this wait line.
     pub fn charge(&mut self, consumer: &Label, amount: u64, weight: u32, seniority: Seniority) {
         let start = self.start_tag(consumer, seniority);
-        // Fair queueing serves the consumer with the smallest tag, and virtual time follows that tag. A request that has waited
-        // very long can be granted out of order, with a larger tag. Do not let it advance virtual time past the consumers that
-        // still wait.
+        // Fair queueing serves the consumer with the smallest tag, and virtual time follows that tag. A
+        // request that has waited very long can be granted out of order, with a larger tag. Do not let it
+        // advance virtual time past the consumers that still wait.
         let smallest_tag = self.order.first().map_or(start, |(first_tag, _, _)| start.min(*first_tag));
         self.virtual_time = self.virtual_time.max(smallest_tag);
         let weighted_cost = Tag::from(amount) * UNIT / Tag::from(weight.max(1));
@@ -167,9 +170,9 @@ impl FairOrder {
         self.shares.insert(consumer.clone(), share);
     }
 
-    /// Drops the state of consumers that have no waiting requests and are no longer ahead of their fair share. They would be
-    /// treated like new consumers anyway. Also drops the excess if more than `IDLE_MAX` consumers without waiting requests
-    /// remain.
+    /// Drops the state of consumers that have no waiting requests and are no longer ahead of their fair
+    /// share. They would be treated like new consumers anyway. Also drops the excess if more than `IDLE_MAX`
+    /// consumers without waiting requests remain.
     fn forget_idle(&mut self) {
         while let Some((tag, consumer)) = self.idle.first()
             && (*tag <= self.virtual_time || self.idle.len() > IDLE_MAX)

@@ -1,8 +1,8 @@
-//! Flows: groups of requests that have the same consumer and priority and use the same counters. The requests of a flow are
-//! always served in order of arrival.
+//! Flows: groups of requests that have the same consumer and priority and use the same counters. The requests
+//! of a flow are always served in order of arrival.
 //!
-//! Only the head (first request) of a flow waits in a line. So checking a flow, or moving it to another line, costs the same for
-//! a hundred thousand requests as for one.
+//! Only the head (first request) of a flow waits in a line. So checking a flow, or moving it to another line,
+//! costs the same for a hundred thousand requests as for one.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -34,7 +34,8 @@ pub(crate) struct Flow {
     /// When the head entered its current line, by the leader's clock.
     pub in_line_since: Nanos,
     /// Whether the head has already missed its turn once: it reached the front of one limit's line, but a
-    /// second limit had no room for it. The places that it then reserves in lines also hold back requests of equal priority.
+    /// second limit had no room for it. The places that it then reserves in lines also hold back requests of
+    /// equal priority.
     pub lost_turn: bool,
     pub strings: SharedStrings,
 }
@@ -68,8 +69,8 @@ impl SharedStrings {
         }
     }
 
-    /// Replaces the request's strings with the shared copies where they are equal. Skips a request whose `Arc` is also held
-    /// elsewhere, because its strings would stay in memory anyway.
+    /// Replaces the request's strings with the shared copies where they are equal. Skips a request whose
+    /// `Arc` is also held elsewhere, because its strings would stay in memory anyway.
     pub fn intern(&self, acquire: &mut Arc<Acquire>) {
         let Some(acquire) = Arc::get_mut(acquire) else { return };
         share_if_equal(&mut acquire.resource, &self.resource);

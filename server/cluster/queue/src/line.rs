@@ -1,8 +1,9 @@
-//! The waiting requests of one wait line, and which of them is next. The order is by priority, then by fair shares between
-//! consumers, then by arrival. Every fourth permit goes to the oldest request instead, if it has waited for the resource's
-//! `ageing` time.
+//! The waiting requests of one wait line, and which of them is next. The order is by priority, then by fair
+//! shares between consumers, then by arrival. Every fourth permit goes to the oldest request instead, if it
+//! has waited for the resource's `ageing` time.
 //!
-//! The parameter `aged_cutoff` is a cutoff time: requests that arrived at or before it have waited for the `ageing` time.
+//! The parameter `aged_cutoff` is a cutoff time: requests that arrived at or before it have waited for the
+//! `ageing` time.
 
 #[cfg(test)]
 mod consistency;
@@ -17,19 +18,21 @@ use super::{
     flow::{FlowId, FlowKey},
 };
 
-/// After this many permits in the order of priority and fair shares, the next permit goes to the oldest request, if that request
-/// has waited for the resource's `ageing` time. This prevents starvation.
+/// After this many permits in the order of priority and fair shares, the next permit goes to the oldest
+/// request, if that request has waited for the resource's `ageing` time. This prevents starvation.
 const GRANTS_BEFORE_OLDEST: u8 = 3;
 
-/// A wait line: the requests that one limit or other obstacle blocks. Of each flow, it holds only the first request.
+/// A wait line: the requests that one limit or other obstacle blocks. Of each flow, it holds only the first
+/// request.
 #[derive(Debug, Default)]
 pub(crate) struct LineQueue {
     /// The fair-queueing order of the consumers at each priority.
     by_priority: BTreeMap<Priority, FairOrder>,
     /// All requests in this line, oldest first.
     by_age: BTreeMap<Arrival, (Priority, FlowId)>,
-    /// Counts the permits granted in normal order (by priority and fair share), up to [`GRANTS_BEFORE_OLDEST`]. At that value,
-    /// the oldest request goes next if it has waited long enough, and the count restarts.
+    /// Counts the permits granted in normal order (by priority and fair share), up to
+    /// [`GRANTS_BEFORE_OLDEST`]. At that value, the oldest request goes next if it has waited long enough,
+    /// and the count restarts.
     grants_since_oldest: u8,
 }
 
@@ -39,18 +42,20 @@ pub(crate) struct NextWaiter {
     pub flow: FlowId,
     pub priority: Priority,
     pub arrival: Arrival,
-    /// Whether the request is next because it has waited for the resource's `ageing` time, regardless of priority. It then also
-    /// goes ahead of the requests that wait for its other limits.
+    /// Whether the request is next because it has waited for the resource's `ageing` time, regardless of
+    /// priority. It then also goes ahead of the requests that wait for its other limits.
     pub is_aged: bool,
 }
 
-/// A request that needs a limit, and is compared with the requests in that limit's wait line to decide which goes first.
+/// A request that needs a limit, and is compared with the requests in that limit's wait line to decide which
+/// goes first.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contender<'a> {
     pub flow: FlowId,
     pub key: &'a FlowKey,
     pub arrival: Arrival,
-    /// Whether the request has already waited in a line. If so, its consumer may start ahead of those that wait here.
+    /// Whether the request has already waited in a line. If so, its consumer may start ahead of those that
+    /// wait here.
     pub seniority: Seniority,
 }
 
@@ -76,8 +81,8 @@ impl LineQueue {
         self.by_priority.entry(key.priority).or_default().insert(&key.consumer, arrival, flow, seniority);
     }
 
-    /// Records the position that the consumer of `contender` would get if it began to wait for this limit now. The request
-    /// actually waits elsewhere, but starts from this position if it later has to wait here.
+    /// Records the position that the consumer of `contender` would get if it began to wait for this limit
+    /// now. The request actually waits elsewhere, but starts from this position if it later has to wait here.
     pub fn remember_rank(&mut self, contender: Contender) {
         let order = self.by_priority.entry(contender.key.priority).or_default();
         order.remember_rank(&contender.key.consumer, contender.seniority);
@@ -100,8 +105,9 @@ impl LineQueue {
         }
     }
 
-    /// The request to serve next, normally chosen by priority and fair share. To prevent starvation, every fourth permit goes to
-    /// the oldest request instead, if that request arrived at or before the cutoff time `aged_cutoff`.
+    /// The request to serve next, normally chosen by priority and fair share. To prevent starvation, every
+    /// fourth permit goes to the oldest request instead, if that request arrived at or before the cutoff time
+    /// `aged_cutoff`.
     pub fn next(&self, aged_cutoff: ArrivedAt) -> Option<NextWaiter> {
         if self.is_turn_of_oldest()
             && let Some((&arrival, &(priority, flow))) = self.by_age.first_key_value()
@@ -116,8 +122,8 @@ impl LineQueue {
     /// Whether this wait line holds a request that must be served before the `contender` request.
     pub fn has_request_ahead_of(&self, contender: Contender, aged_cutoff: ArrivedAt) -> bool {
         let Some((oldest, _)) = self.by_age.first_key_value() else { return false };
-        // To prevent starvation, every fourth permit goes to the oldest request if it has waited long enough. In that case only
-        // the arrival times matter, and `contender` may itself be the oldest.
+        // To prevent starvation, every fourth permit goes to the oldest request if it has waited long enough.
+        // In that case only the arrival times matter, and `contender` may itself be the oldest.
         let earliest = contender.arrival.min(*oldest);
         if self.is_turn_of_oldest() && earliest.at <= aged_cutoff {
             return *oldest < contender.arrival;
@@ -134,9 +140,9 @@ impl LineQueue {
         rank < order.rank_of(&contender.key.consumer, contender.arrival, contender.seniority)
     }
 
-    /// Records that the `contender` request got a permit through this wait line. The permit counts against its consumer's fair
-    /// share, and towards the number of permits after which a long-waiting request is preferred.
-    /// The share is charged the request's cost, `amount`, divided by the consumer's `weight`.
+    /// Records that the `contender` request got a permit through this wait line. The permit counts against
+    /// its consumer's fair share, and towards the number of permits after which a long-waiting request is
+    /// preferred. The share is charged the request's cost, `amount`, divided by the consumer's `weight`.
     pub fn charge_grant(&mut self, contender: Contender, amount: u64, weight: u32, aged_cutoff: ArrivedAt) {
         let is_oldest = self.by_age.first_key_value().is_none_or(|(oldest, _)| contender.arrival <= *oldest);
         let is_granted_by_age = is_oldest && contender.arrival.at <= aged_cutoff;
@@ -146,8 +152,9 @@ impl LineQueue {
         order.charge(&contender.key.consumer, amount, weight, contender.seniority);
     }
 
-    /// If the oldest request will move to the front as soon as it has waited for the resource's `ageing` time, returns its
-    /// arrival time. Returns `None` if it has already waited that long, or if the next permit is given in normal order anyway.
+    /// If the oldest request will move to the front as soon as it has waited for the resource's `ageing`
+    /// time, returns its arrival time. Returns `None` if it has already waited that long, or if the next
+    /// permit is given in normal order anyway.
     pub fn next_arrival_to_age(&self, aged_cutoff: ArrivedAt) -> Option<ArrivedAt> {
         let (oldest, _) = self.by_age.first_key_value()?;
         if self.is_turn_of_oldest() && oldest.at > aged_cutoff { Some(oldest.at) } else { None }

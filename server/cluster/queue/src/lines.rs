@@ -1,14 +1,14 @@
 //! All wait lines of a resource, and the schedule for checking them against the limiter.
 //!
-//! Only the next request of each line is checked: either it is granted, or the limiter says what blocks it and until when. Other
-//! requests are checked when the coalesced call that they wait for ends, or when they become the first of their flow, because
-//! they may not need the capacity that the line waits for.
+//! Only the next request of each line is checked: either it is granted, or the limiter says what blocks it
+//! and until when. Other requests are checked when the coalesced call that they wait for ends, or when they
+//! become the first of their flow, because they may not need the capacity that the line waits for.
 //!
-//! Two rules prevent starvation. An aged request can go before more
-//! urgent requests. And a request that two limits block in turn can reserve a place in both lines (`reservation.rs`).
+//! Two rules prevent starvation. An aged request can go before more urgent requests. And a request that two
+//! limits block in turn can reserve a place in both lines (`reservation.rs`).
 //!
-//! **Invariant:** a line that is not empty either has a pending check, or its next request has been checked and the line is due
-//! again when that request's obstacle clears.
+//! **Invariant:** a line that is not empty either has a pending check, or its next request has been checked
+//! and the line is due again when that request's obstacle clears.
 
 #[cfg(test)]
 mod consistency;
@@ -32,8 +32,8 @@ use super::{
 
 /// The maximum number of empty wait lines to keep. Beyond this, the least recently used is dropped.
 ///
-/// An empty line still records how much of its limit each consumer has used. Without that, shares would be unfair when requests
-/// wait alternately for two limits.
+/// An empty line still records how much of its limit each consumer has used. Without that, shares would be
+/// unfair when requests wait alternately for two limits.
 const EMPTY_LINES_MAX: usize = 256;
 
 /// The wait lines of one resource.
@@ -54,8 +54,8 @@ pub(crate) struct Lines {
     aged_cutoff: ArrivedAt,
 }
 
-/// The order in which waiting requests are checked against the limits: higher priorities first, then earlier arrivals.
-/// A smaller value is more urgent.
+/// The order in which waiting requests are checked against the limits: higher priorities first, then earlier
+/// arrivals. A smaller value is more urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Urgency {
     priority: Reverse<Priority>,
@@ -75,8 +75,9 @@ pub(crate) enum PendingCheck {
     NewFlow(FlowId),
     /// Check whether the next request of a wait line can be granted.
     WaitLine(WaitLine),
-    /// Check whether the first request of a flow can be granted, even though other requests are ahead of it. This is scheduled
-    /// when the call whose result it wants to share ends, and when it becomes the first of its flow.
+    /// Check whether the first request of a flow can be granted, even though other requests are ahead of it.
+    /// This is scheduled when the call whose result it wants to share ends, and when it becomes the first of
+    /// its flow.
     Recheck(FlowId),
 }
 
@@ -84,7 +85,8 @@ pub(crate) enum PendingCheck {
 #[derive(Debug, Default)]
 struct LineState {
     queue: LineQueue,
-    /// The request that was found to be blocked at the last check. It needs another check if it ages, and so may skip its turn.
+    /// The request that was found to be blocked at the last check. It needs another check if it ages, and so
+    /// may skip its turn.
     known_blocked: Option<NextWaiter>,
     next_check: NextCheck,
     /// While the line is empty, its sequence number in `Lines::empty_lines`.
@@ -117,7 +119,8 @@ impl NextCheck {
 }
 
 impl Lines {
-    /// Creates an empty set of wait lines. Requests that have waited for the duration `ageing` are protected from starvation.
+    /// Creates an empty set of wait lines. Requests that have waited for the duration `ageing` are protected
+    /// from starvation.
     pub fn new(now: QueueTime, ageing: Nanos) -> Lines {
         Lines {
             lines: BTreeMap::new(),
@@ -131,7 +134,8 @@ impl Lines {
         }
     }
 
-    /// Sets the current time. Requests that have by now waited for the duration `ageing` are protected from starvation.
+    /// Sets the current time. Requests that have by now waited for the duration `ageing` are protected from
+    /// starvation.
     pub fn set_time(&mut self, now: QueueTime, ageing: Nanos) {
         self.now = now;
         self.aged_cutoff = ArrivedAt::before(now, ageing);
@@ -152,8 +156,8 @@ impl Lines {
             match self.next(line) {
                 // The line is empty, so there is nothing to check.
                 None => {}
-                // The request that was next in this wait line when the check was scheduled has left, and its successor is less
-                // urgent. Reschedule the check, because other checks may now come first.
+                // The request that was next in this wait line when the check was scheduled has left, and its
+                // successor is less urgent. Reschedule the check, because other checks may now come first.
                 Some(next) if next.urgency() > urgency => self.schedule_check(line),
                 Some(_) => return Some(check),
             }
@@ -181,7 +185,8 @@ impl Lines {
         self.pending_checks.insert((Urgency::new(key.priority, head), PendingCheck::Recheck(flow)));
     }
 
-    /// Cancels the check that `schedule_recheck` scheduled, because the request `head` was already checked or has left the queue.
+    /// Cancels the check that `schedule_recheck` scheduled, because the request `head` was already checked or
+    /// has left the queue.
     pub fn cancel_recheck(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
         self.pending_checks.remove(&(Urgency::new(key.priority, head), PendingCheck::Recheck(flow)));
     }
@@ -199,7 +204,8 @@ impl Lines {
         queue.next(self.aged_cutoff)
     }
 
-    /// Adds a request to a wait line. A `Contender` is a request with the details that decide its place among the line's requests.
+    /// Adds a request to a wait line. A `Contender` is a request with the details that decide its place among
+    /// the line's requests.
     pub fn insert(&mut self, line: &WaitLine, contender: Contender) {
         let state = self.lines.entry(line.clone()).or_default();
         if let Some(sequence) = state.emptied_sequence.take() {
@@ -209,8 +215,8 @@ impl Lines {
         self.schedule_check_unless_blocked(line);
     }
 
-    /// Records the position that the consumer of `contender` would get if it joined the wait line `line` now. The request
-    /// actually waits elsewhere, but starts from this position if it later moves to `line`.
+    /// Records the position that the consumer of `contender` would get if it joined the wait line `line` now.
+    /// The request actually waits elsewhere, but starts from this position if it later moves to `line`.
     pub fn remember_rank(&mut self, line: &WaitLine, contender: Contender) {
         if let Some(state) = self.lines.get_mut(line) {
             state.queue.remember_rank(contender);
@@ -227,17 +233,19 @@ impl Lines {
         self.schedule_checks_after_change(line);
     }
 
-    /// Updates the position of a flow in the wait line after its first request has changed from `old` to `new`.
+    /// Updates the position of a flow in the wait line after its first request has changed from `old` to
+    /// `new`.
     pub fn replace_head(&mut self, line: &WaitLine, key: &FlowKey, old: Arrival, new: Arrival) {
         let Some(state) = self.lines.get_mut(line) else { return };
         state.queue.replace_head(key, old, new);
         self.schedule_checks_after_change(line);
     }
 
-    /// Whether a request that must be served before the `contender` request waits in `line`, or has a place reserved there.
+    /// Whether a request that must be served before the `contender` request waits in `line`, or has a place
+    /// reserved there.
     ///
-    /// `is_contender_aged` is set if the contender was chosen for having waited for the `ageing` time. It then yields only to the
-    /// reserved place of another request that has also waited that long.
+    /// `is_contender_aged` is set if the contender was chosen for having waited for the `ageing` time. It
+    /// then yields only to the reserved place of another request that has also waited that long.
     pub fn has_request_ahead_of(
         &self,
         line: &WaitLine,
@@ -259,8 +267,8 @@ impl Lines {
             .is_some_and(|state| state.queue.has_request_ahead_of(contender, self.aged_cutoff))
     }
 
-    /// Records that the `contender` request got a permit from the limit of this wait line, which counts against its consumer's
-    /// fair share. Empty lines record it too, because requests may wait there later.
+    /// Records that the `contender` request got a permit from the limit of this wait line, which counts
+    /// against its consumer's fair share. Empty lines record it too, because requests may wait there later.
     pub fn charge_grant(&mut self, line: &WaitLine, contender: Contender, amount: u64, weight: u32) {
         let aged_cutoff = self.aged_cutoff;
         let state = self.lines.entry(line.clone()).or_default();
@@ -271,13 +279,15 @@ impl Lines {
         self.schedule_checks_after_change(line);
     }
 
-    /// A change in the order of `line` may unblock its new next request, and the requests of other lines that have yielded to it.
+    /// A change in the order of `line` may unblock its new next request, and the requests of other lines that
+    /// have yielded to it.
     fn schedule_checks_after_change(&mut self, line: &WaitLine) {
         self.schedule_check_unless_blocked(line);
         self.schedule_related(line);
     }
 
-    /// Marks the wait line as the most recently used empty line, and drops the least recently used one if there are too many.
+    /// Marks the wait line as the most recently used empty line, and drops the least recently used one if
+    /// there are too many.
     fn mark_empty(&mut self, line: &WaitLine) {
         let Some(state) = self.lines.get_mut(line) else { return };
         self.times_emptied += 1;

@@ -1,11 +1,13 @@
-//! The leader's queue of all waiting requests: adds and removes waiters, and decides when to check them again.
+//! The leader's queue of all waiting requests: adds and removes waiters, and decides when to check them
+//! again.
 //!
-//! `enter` adds a request to the `ResourceQueue` of each resource that it accepts. After each change, `reschedule` lists that
-//! resource in `ready` if it has a request to check now, and in `timers` if a check is due later. The leader sleeps until
-//! `next_wake`, and then calls `take_turns` (`turns.rs`), which runs the checks.
+//! `enter` adds a request to the `ResourceQueue` of each resource that it accepts. After each change,
+//! `reschedule` lists that resource in `ready` if it has a request to check now, and in `timers` if a check
+//! is due later. The leader sleeps until `next_wake`, and then calls `take_turns` (`turns.rs`), which runs
+//! the checks.
 //!
-//! A request's *choices* are the resources that it accepts. An `alternative` is the index of a choice: 0 for the request's own
-//! resource, 1 for its first alternative. At each choice, the request joins a flow.
+//! A request's *choices* are the resources that it accepts. An `alternative` is the index of a choice: 0 for
+//! the request's own resource, 1 for its first alternative. At each choice, the request joins a flow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +23,9 @@ use super::{
 /// The maximum number of waiters over all resources. Bounds the leader's memory.
 pub const MAX_WAITERS: usize = 200_000;
 
-/// How far wall time may jump ahead of cluster time before waiting requests are checked against the limits again, since calendar
-/// windows and schedules may have opened. Smaller jumps are normal, because the wall time comes from different nodes, whose
-/// clocks differ slightly.
+/// How far wall time may jump ahead of cluster time before waiting requests are checked against the limits
+/// again, since calendar windows and schedules may have opened. Smaller jumps are normal, because the wall
+/// time comes from different nodes, whose clocks differ slightly.
 const WALL_TOLERANCE: Nanos = Nanos::from_millis(20);
 
 /// All waiting requests and their order. `C` identifies the caller that gets the response.
@@ -33,21 +35,25 @@ pub struct WaitingQueue<C> {
     pub(crate) resource_queues: BTreeMap<ResourceName, ResourceQueue>,
     /// Resources with a waiter that could be checked or answered now.
     pub(crate) ready: BTreeSet<ResourceName>,
-    /// For each resource, the next time at which a limit or pause that blocks some of its requests is expected to clear.
+    /// For each resource, the next time at which a limit or pause that blocks some of its requests is
+    /// expected to clear.
     pub(crate) timers: BTreeSet<(ClusterTime, ResourceName)>,
     /// The deadline of each waiter, by the leader's clock.
     pub(crate) deadlines: BTreeSet<(Nanos, WaiterId)>,
     /// The waiters by request id, so that duplicates of a request can be answered together.
     pub(crate) by_request_id: BTreeSet<(RequestId, WaiterId)>,
     pub(crate) now: QueueTime,
-    /// The offset of wall time from cluster time, in nanoseconds, as of the last jump beyond `WALL_TOLERANCE`.
+    /// The offset of wall time from cluster time, in nanoseconds, as of the last jump beyond
+    /// `WALL_TOLERANCE`.
     wall_offset: i64,
-    /// Whether [`take_turns`](Self::take_turns) must run again, because something has changed or the last run stopped early.
+    /// Whether [`take_turns`](Self::take_turns) must run again, because something has changed or the last run
+    /// stopped early.
     pub(crate) needs_another_round: bool,
-    /// The resource at which [`take_turns`](Self::take_turns) last stopped early. The next run starts with the resources after
-    /// it.
+    /// The resource at which [`take_turns`](Self::take_turns) last stopped early. The next run starts with
+    /// the resources after it.
     pub(crate) last_served: Option<ResourceName>,
-    /// The resource at which [`catch_up`](Self::catch_up) last stopped early. The next run starts with the resources after it.
+    /// The resource at which [`catch_up`](Self::catch_up) last stopped early. The next run starts with the
+    /// resources after it.
     pub(crate) last_caught_up: Option<ResourceName>,
     /// The last `WaiterId` that was assigned.
     last_waiter_id: u64,
@@ -96,12 +102,13 @@ impl<C> WaitingQueue<C> {
         self.waiters.is_empty()
     }
 
-    /// Adds a request to the queue. Whether it can be granted is first checked at the next [`take_turns`](Self::take_turns).
+    /// Adds a request to the queue. Whether it can be granted is first checked at the next
+    /// [`take_turns`](Self::take_turns).
     ///
     /// # Errors
     ///
-    /// Returns the waiter in [`Full`] if a bound on the number of waiters is reached. Requests with a maximum wait of zero are
-    /// exempt from the resource's bounds, and are subject only to [`MAX_WAITERS`].
+    /// Returns the waiter in [`Full`] if a bound on the number of waiters is reached. Requests with a maximum
+    /// wait of zero are exempt from the resource's bounds, and are subject only to [`MAX_WAITERS`].
     pub fn enter(
         &mut self,
         mut waiter: Waiter<C>,
@@ -131,7 +138,8 @@ impl<C> WaitingQueue<C> {
         Ok(id)
     }
 
-    /// Finds an earlier attempt of the request whose caller `matches`, so that a later attempt can take over its place.
+    /// Finds an earlier attempt of the request whose caller `matches`, so that a later attempt can take over
+    /// its place.
     pub fn earlier_attempt(
         &mut self,
         acquire: &Acquire,
@@ -153,9 +161,10 @@ impl<C> WaitingQueue<C> {
         self.remove(id).map(|queued| queued.waiter)
     }
 
-    /// Wakes the requests that wait for capacity which a command has freed. Call [`Limiter::freed_by`] before applying the
-    /// command, and pass its result to this method afterwards. Also regroups the waiting requests, because the command may have
-    /// reported a vendor's refusal that affects only some requests of a group.
+    /// Wakes the requests that wait for capacity which a command has freed. Call [`Limiter::freed_by`] before
+    /// applying the command, and pass its result to this method afterwards. Also regroups the waiting
+    /// requests, because the command may have reported a vendor's refusal that affects only some requests of
+    /// a group.
     pub fn on_capacity_freed(&mut self, freed: &Freed, limiter: &Limiter) {
         self.regroup(&freed.resource, limiter);
         if !seeded_bug!("lost-wake-up") {
@@ -163,15 +172,15 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// Makes the queue check a resource's waiting requests against its limits again. Call this after the resource was created,
-    /// updated or deleted, or its pauses or keys changed.
+    /// Makes the queue check a resource's waiting requests against its limits again. Call this after the
+    /// resource was created, updated or deleted, or its pauses or keys changed.
     pub fn on_resource_changed(&mut self, resource: &ResourceName) {
         self.wake_resource(resource, |resource_queue| resource_queue.lines_mut().schedule_all());
     }
 
-    /// Sets the current time. Call this often, because cluster time and wall time can both jump relative to the monotonic clock:
-    /// cluster time catches up after an outage once the leader knows how long it lasted, and wall clocks get corrected. Checks
-    /// that were scheduled for later may then be due already.
+    /// Sets the current time. Call this often, because cluster time and wall time can both jump relative to
+    /// the monotonic clock: cluster time catches up after an outage once the leader knows how long it lasted,
+    /// and wall clocks get corrected. Checks that were scheduled for later may then be due already.
     pub fn set_now(&mut self, now: QueueTime) {
         self.now = now;
         let cluster = i64::try_from(now.stamp.cluster.0).unwrap_or(i64::MAX);
@@ -190,8 +199,8 @@ impl<C> WaitingQueue<C> {
         self.wall_offset = new_offset;
     }
 
-    /// The latest time at which to call [`take_turns`](Self::take_turns) if no other event occurs: when capacity is next known to
-    /// become available, or when the next waiter times out.
+    /// The latest time at which to call [`take_turns`](Self::take_turns) if no other event occurs: when
+    /// capacity is next known to become available, or when the next waiter times out.
     pub fn next_wake(&self) -> Option<Nanos> {
         if self.needs_another_round {
             return Some(self.now.monotonic);
@@ -254,9 +263,9 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// Regroups a resource's waiting requests into flows, if the criteria have
-    /// changed. That happens when the resource's definition changes, or the vendor begins or stops refusing certain operations,
-    /// endpoints or subjects. Takes time proportional to the number of waiters, once per change.
+    /// Regroups a resource's waiting requests into flows, if the criteria have changed. That happens when the
+    /// resource's definition changes, or the vendor begins or stops refusing certain operations, endpoints or
+    /// subjects. Takes time proportional to the number of waiters, once per change.
     pub(crate) fn regroup(&mut self, resource: &ResourceName, limiter: &Limiter) {
         // A deleted resource has no settings. Its waiters get the limiter's error at their next check.
         let (queueing, grouping) = limiter.queueing(resource).unwrap_or_default();
@@ -318,7 +327,8 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// Checks that the leader, each of the request's resources, and its consumer all have room for another waiting request.
+    /// Checks that the leader, each of the request's resources, and its consumer all have room for another
+    /// waiting request.
     fn check_bounds(&self, waiter: &Waiter<C>, limiter: &Limiter) -> Result<(), Bound> {
         if self.waiters.len() >= MAX_WAITERS {
             return Err(Bound::Leader);
@@ -359,7 +369,8 @@ impl<C> QueuedWaiter<C> {
     }
 }
 
-/// Returns the properties by which a request is grouped with similar requests, at the resource with the index `alternative`.
+/// Returns the properties by which a request is grouped with similar requests, at the resource with the index
+/// `alternative`.
 pub(crate) fn flow_key(limiter: &Limiter, acquire: &Acquire, alternative: u32) -> FlowKey {
     FlowKey {
         priority: acquire.priority,

@@ -1,12 +1,12 @@
-//! The queue of one resource. Only the first request
-//! of each flow waits in a line, the line of the limit that blocks it. For example, 1,000 searches of one consumer take one place
-//! in the line of the search limit.
+//! The queue of one resource. Only the first request of each flow waits in a line, the line of the limit that
+//! blocks it. For example, 1,000 searches of one consumer take one place in the line of the search limit.
 //!
-//! Other lines hold the flows that wait for a pause to end (`Gate`), an identical call's result (`Call`), an earlier attempt
-//! (`Retry`) or a failing vendor (`Throttled`).
+//! Other lines hold the flows that wait for a pause to end (`Gate`), an identical call's result (`Call`), an
+//! earlier attempt (`Retry`) or a failing vendor (`Throttled`).
 //!
-//! `turns.rs` takes a request with `take_candidate`, and checks it against the limiter. If the request is granted, it calls
-//! `charge_grant` and removes the request. Otherwise `blocking.rs` moves the flow to the line in which it must wait.
+//! `turns.rs` takes a request with `take_candidate`, and checks it against the limiter. If the request is
+//! granted, it calls `charge_grant` and removes the request. Otherwise `blocking.rs` moves the flow to the
+//! line in which it must wait.
 
 mod blocking;
 mod candidate;
@@ -34,10 +34,12 @@ use super::{
 /// The waiters of one resource.
 #[derive(Debug)]
 pub(crate) struct ResourceQueue {
-    /// The criteria by which the waiting requests are currently grouped. If the criteria change, the groups (flows) are rebuilt.
+    /// The criteria by which the waiting requests are currently grouped. If the criteria change, the groups
+    /// (flows) are rebuilt.
     pub grouping: Grouping,
     pub counts: WaiterCounts,
-    /// The requests that get only one more check at this resource: their maximum wait is zero, or has ended before their turn.
+    /// The requests that get only one more check at this resource: their maximum wait is zero, or has ended
+    /// before their turn.
     pub last_chance: BTreeSet<WaiterId>,
     /// When this resource's waiting requests are next due to be checked, as recorded in
     /// [`WaitingQueue::timers`](super::WaitingQueue). `None` if no check is scheduled.
@@ -91,8 +93,8 @@ impl ResourceQueue {
         self.lines.next_due()
     }
 
-    /// Empties the queue so that its requests can be regrouped. Returns the requests in order of arrival, each with its former
-    /// group (flow).
+    /// Empties the queue so that its requests can be regrouped. Returns the requests in order of arrival,
+    /// each with its former group (flow).
     pub fn drain_for_regrouping(
         &mut self,
         grouping: Grouping,
@@ -112,8 +114,8 @@ impl ResourceQueue {
         members
     }
 
-    /// The first request of every flow, with the properties that the flow's requests share. These include the oldest request of
-    /// every consumer.
+    /// The first request of every flow, with the properties that the flow's requests share. These include the
+    /// oldest request of every consumer.
     pub fn heads(&self) -> impl Iterator<Item = (&FlowKey, Arrival)> {
         self.flows.values().filter_map(|flow| Some((&*flow.key, flow.head()?)))
     }
@@ -204,18 +206,20 @@ impl ResourceQueue {
         Some(Candidate { flow, arrival, key: key.clone(), current_line: line.clone(), is_aged: false })
     }
 
-    /// Records that the candidate request gets a permit, which counts against its consumer's fair share at every limit that it
-    /// uses (`passages`). The request must still be removed from the queue afterwards.
+    /// Records that the candidate request gets a permit, which counts against its consumer's fair share at
+    /// every limit that it uses (`passages`). The request must still be removed from the queue afterwards.
     /// `weight` is the relative size of the consumer's share.
     pub fn charge_grant(&mut self, candidate: &Candidate, passages: &[Passage], weight: u32) {
         for Passage { line, amount, .. } in passages {
             self.lines.charge_grant(line, candidate.as_contender_in(line, passages), *amount, weight);
         }
 
-        // The line in which the request has waited must also be charged, exactly once, so that its consumers take turns.
+        // The line in which the request has waited must also be charged, exactly once, so that its consumers
+        // take turns.
         let is_charged = |line: &WaitLine| passages.iter().any(|passage| passage.line == *line);
         match &candidate.current_line {
-            // While the vendor throttles these calls, their line is among the passages, so the loop above has charged it.
+            // While the vendor throttles these calls, their line is among the passages, so the loop above has
+            // charged it.
             Some(line @ WaitLine::Throttled { .. }) if is_charged(line) => {}
             Some(
                 line @ (WaitLine::Gate { .. }
@@ -227,7 +231,8 @@ impl ResourceQueue {
                 let amount = 1;
                 self.lines.charge_grant(line, candidate.as_contender(), amount, weight);
             }
-            // The lines of limits are charged only through the passages, and a new flow has not waited in any line.
+            // The lines of limits are charged only through the passages, and a new flow has not waited in any
+            // line.
             Some(WaitLine::Limit { .. }) | None => {}
         }
     }
@@ -242,8 +247,8 @@ impl ResourceQueue {
         self.lines.due_in(self.line_of(id)?)
     }
 
-    /// Schedules another check of the requests that wait for the freed capacity, or for the result of a shared call that has
-    /// ended.
+    /// Schedules another check of the requests that wait for the freed capacity, or for the result of a
+    /// shared call that has ended.
     pub fn wake(&mut self, freed: &Freed) {
         for line in &freed.lines {
             self.lines.schedule_with_budget_lines(line);
@@ -253,9 +258,9 @@ impl ResourceQueue {
         }
     }
 
-    /// Schedules another check of the requests that could share the result of the call with this `coalesce_key`, but are not
-    /// in that call's wait line, `call_line`. They wait elsewhere because a limit blocked them before the call began. New
-    /// requests are skipped, because they are checked anyway.
+    /// Schedules another check of the requests that could share the result of the call with this
+    /// `coalesce_key`, but are not in that call's wait line, `call_line`. They wait elsewhere because a limit
+    /// blocked them before the call began. New requests are skipped, because they are checked anyway.
     fn recheck_coalesced_flows(&mut self, coalesce_key: &CoalesceKey, call_line: &WaitLine) {
         for id in self.by_coalesce_key.of(coalesce_key) {
             let Some(flow) = self.flows.get(&id) else { continue };
@@ -268,7 +273,8 @@ impl ResourceQueue {
         }
     }
 
-    /// Updates the wait lines if `old_head` is no longer the first request of the flow. Drops the flow if it is empty.
+    /// Updates the wait lines if `old_head` is no longer the first request of the flow. Drops the flow if it
+    /// is empty.
     fn update_head(&mut self, id: FlowId, old_head: Option<Arrival>) {
         let Some(flow) = self.flows.get_mut(&id) else { return };
         let Some(old_head) = old_head else { return };
@@ -278,15 +284,17 @@ impl ResourceQueue {
         }
 
         let key = flow.key.clone();
-        // A new first request starts afresh: it has not yet lost a turn in one line because a second limit was full.
+        // A new first request starts afresh: it has not yet lost a turn in one line because a second limit
+        // was full.
         flow.in_line_since = self.lines.now().monotonic;
         flow.lost_turn = false;
         self.lines.cancel_recheck(id, &key, old_head);
         match (&flow.line, head) {
             (Some(line), Some(head)) => {
                 self.lines.replace_head(line, &key, old_head, head);
-                // The group has a new first request. Check it now, because it may not be blocked like the previous one: it may be
-                // able to share another call's result, or fit into its budget's reserve.
+                // The group has a new first request. Check it now, because it may not be blocked like the
+                // previous one: it may be able to share another call's result, or fit into its budget's
+                // reserve.
                 self.lines.schedule_recheck(id, &key, head);
             }
             (Some(line), None) => self.lines.leave(line, &key, old_head),

@@ -1,7 +1,7 @@
 //! Reports how many requests wait and for how long, for metrics and status output.
 //!
-//! The queue groups similar requests, which have the same consumer and priority and need the same limits. The oldest request of a
-//! group is its *head*, so only the heads are read to find the longest wait.
+//! The queue groups similar requests, which have the same consumer and priority and need the same limits. The
+//! oldest request of a group is its *head*, so only the heads are read to find the longest wait.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -10,8 +10,8 @@ use tollgate_limiter::{Label, Nanos, Priority, ResourceName, WaitLine};
 use super::{ConsumerWaiting, QueueTime, Waiting, WaitingByPriority, WaitingQueue};
 
 impl<C> WaitingQueue<C> {
-    /// Statistics of a resource's waiting requests. Requests with a maximum wait of zero are not counted. Visits every group of
-    /// similar requests, so use it for monitoring and not for decisions.
+    /// Statistics of a resource's waiting requests. Requests with a maximum wait of zero are not counted.
+    /// Visits every group of similar requests, so use it for monitoring and not for decisions.
     pub fn figures(&self, resource: &ResourceName, now: QueueTime) -> Waiting {
         let Some(resource_queue) = self.resource_queues.get(resource) else { return Waiting::default() };
         let mut oldest: BTreeMap<_, Nanos> = BTreeMap::new();
@@ -29,14 +29,16 @@ impl<C> WaitingQueue<C> {
         Waiting { total: resource_queue.counts.total(), consumers: consumers.collect() }
     }
 
-    /// Lists the groups of requests that wait for a resource. Each item has the group's consumer, the obstacle that blocks the
-    /// group (a `WaitLine`, such as an exhausted limit or a pause), and the number of requests.
+    /// Lists the groups of requests that wait for a resource. Each item has the group's consumer, the
+    /// obstacle that blocks the group (a `WaitLine`, such as an exhausted limit or a pause), and the number
+    /// of requests.
     pub fn blocked(&self, resource: &ResourceName) -> impl Iterator<Item = (&Label, &WaitLine, u64)> {
         self.resource_queues.get(resource).into_iter().flat_map(|resource_queue| resource_queue.blocked())
     }
 
-    /// Statistics by priority for each resource that has waiting requests, sorted by resource name. Requests with a maximum wait
-    /// of zero are not counted. Takes time proportional to the number of groups of similar requests.
+    /// Statistics by priority for each resource that has waiting requests, sorted by resource name. Requests
+    /// with a maximum wait of zero are not counted. Takes time proportional to the number of groups of
+    /// similar requests.
     pub fn by_priority(&self, now: QueueTime) -> impl Iterator<Item = (&ResourceName, WaitingByPriority)> {
         self.resource_queues.iter().map(move |(resource, resource_queue)| {
             let mut waiting = WaitingByPriority::default();
@@ -53,8 +55,8 @@ impl<C> WaitingQueue<C> {
         })
     }
 
-    /// Up to `max` resources with their numbers of waiters, longest queue first. Requests with a maximum wait of zero do not
-    /// count.
+    /// Up to `max` resources with their numbers of waiters, longest queue first. Requests with a maximum wait
+    /// of zero do not count.
     pub fn longest(&self, max: usize) -> Vec<(&ResourceName, u64)> {
         let mut lengths = Vec::new();
         for (resource, resource_queue) in &self.resource_queues {

@@ -1,10 +1,12 @@
-//! Chooses the requests to propose. Candidates are checked in order, and the limiter says for each whether it would be granted.
+//! Chooses the requests to propose. Candidates are checked in order, and the limiter says for each whether it
+//! would be granted.
 //!
-//! The leader's proposals are applied later, so the limiter's state does not show the grants that were just chosen. The queue
-//! therefore applies its choices to a copy of the resource, as a dry run, and so proposes exactly the requests that will be
-//! granted.
+//! The leader's proposals are applied later, so the limiter's state does not show the grants that were just
+//! chosen. The queue therefore applies its choices to a copy of the resource, as a dry run, and so proposes
+//! exactly the requests that will be granted.
 //!
-//! To propose a request is to append it to the Raft log. A `Turn` is the outcome for one request that leaves the queue.
+//! To propose a request is to append it to the Raft log. A `Turn` is the outcome for one request that leaves
+//! the queue.
 
 mod catch_up;
 mod refuse;
@@ -27,12 +29,13 @@ struct Grantable<'a> {
 }
 
 impl<C> WaitingQueue<C> {
-    /// Removes and returns the requests that can be granted now, and the requests whose wait has ended without a permit.
+    /// Removes and returns the requests that can be granted now, and the requests whose wait has ended
+    /// without a permit.
     ///
-    /// The caller proposes the grantable requests to the Raft log. There are at most `proposals_max` of them, not counting
-    /// duplicates with the same request id. A resource is skipped if `may_propose` returns false for it, because an earlier
-    /// proposal is still in flight. If a resource is served despite such a proposal, `copy_with_proposals` must return a copy of
-    /// the resource with that proposal applied.
+    /// The caller proposes the grantable requests to the Raft log. There are at most `proposals_max` of them,
+    /// not counting duplicates with the same request id. A resource is skipped if `may_propose` returns false
+    /// for it, because an earlier proposal is still in flight. If a resource is served despite such a
+    /// proposal, `copy_with_proposals` must return a copy of the resource with that proposal applied.
     pub fn take_turns(
         &mut self,
         limiter: &Limiter,
@@ -53,12 +56,14 @@ impl<C> WaitingQueue<C> {
             }
         }
         self.answer_timed_out(&mut round);
-        // This method must run again if some requests were not checked, or if a request that blocked others has left.
+        // This method must run again if some requests were not checked, or if a request that blocked others
+        // has left.
         self.needs_another_round = self.ready.iter().any(may_propose);
         round.turns
     }
 
-    /// Schedules another check of the waiting requests whose limit or pause is expected to have cleared by now.
+    /// Schedules another check of the waiting requests whose limit or pause is expected to have cleared by
+    /// now.
     fn wake_due(&mut self) {
         while let Some((due, resource)) = self.timers.first()
             && *due <= self.now.stamp.cluster
@@ -71,8 +76,8 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// The resources with pending work (`ready`), in round-robin order. Starts after `last_stopped_at`, the resource at which the
-    /// previous run stopped early.
+    /// The resources with pending work (`ready`), in round-robin order. Starts after `last_stopped_at`, the
+    /// resource at which the previous run stopped early.
     fn resources_to_serve(
         &self,
         may_propose: &dyn Fn(&ResourceName) -> bool,
@@ -85,8 +90,9 @@ impl<C> WaitingQueue<C> {
         resources
     }
 
-    /// Checks which of a resource's waiting requests can be granted, and schedules when the resource is served next. Returns
-    /// false if it stopped early because this round reached its maximum number of checks or proposals.
+    /// Checks which of a resource's waiting requests can be granted, and schedules when the resource is
+    /// served next. Returns false if it stopped early because this round reached its maximum number of checks
+    /// or proposals.
     fn serve(
         &mut self,
         resource: &ResourceName,
@@ -103,8 +109,8 @@ impl<C> WaitingQueue<C> {
         is_done
     }
 
-    /// Runs a resource's pending checks, most urgent first. Returns false if the round reached its maximum before all checks were
-    /// done.
+    /// Runs a resource's pending checks, most urgent first. Returns false if the round reached its maximum
+    /// before all checks were done.
     fn check_candidates(
         &mut self,
         resource: &ResourceName,
@@ -121,7 +127,8 @@ impl<C> WaitingQueue<C> {
         true
     }
 
-    /// Checks one request against the limiter. Then proposes it, moves it to the line that blocks it, or ends its wait.
+    /// Checks one request against the limiter. Then proposes it, moves it to the line that blocks it, or ends
+    /// its wait.
     fn check_candidate(
         &mut self,
         resource: &ResourceName,
@@ -135,25 +142,27 @@ impl<C> WaitingQueue<C> {
         // A request is in one flow for each resource that it accepts, so the flow identifies the alternative.
         let Some(alternative) = queued.alternative(candidate.flow) else { return };
         let acquire = &queued.waiter.acquire;
-        // `catch_up` backdates grants to when they became due, but never to before the request entered the queue.
+        // `catch_up` backdates grants to when they became due, but never to before the request entered the
+        // queue.
         round.advance_grant_time_to(queued.arrived_at.entered_at(queued.waiter.waited_for));
         let stamp = round.grant_time.stamp;
 
         // Another request with the same request id may have been granted while this request waited.
         let is_repeated = round.limiter.is_repeated(stamp, acquire);
-        // Ask the real limiter about a repeated request, or a retry that waits for its earlier attempts. The dry-run copy records
-        // neither request ids nor attempts.
+        // Ask the real limiter about a repeated request, or a retry that waits for its earlier attempts. The
+        // dry-run copy records neither request ids nor attempts.
         let can_use_dry_run = !is_repeated && !round.limiter.waits_for_tries(stamp, acquire);
         let limiter = match dry_run.as_ref() {
             Some(copy) if can_use_dry_run => copy,
             _ => round.limiter,
         };
 
-        // The outer `Err` is an error, and the inner `Err` is a denial. On success, `passages` lists the lines whose capacity the
-        // request needs.
+        // The outer `Err` is an error, and the inner `Err` is a denial. On success, `passages` lists the
+        // lines whose capacity the request needs.
         match limiter.preview(stamp, acquire, alternative) {
             Err(rejection) => self.end_without_permit(id, Err(rejection), round),
-            // Deny the request now, or it would block the requests behind it until an operator raises the limit.
+            // Deny the request now, or it would block the requests behind it until an operator raises the
+            // limit.
             Ok(Err(denial)) if denial.never_fits() => self.deny(id, round),
             Ok(Err(denial)) => match round.handle_denial(queued, &denial, limiter) {
                 AfterDenial::EndWait => {
@@ -224,11 +233,12 @@ impl<C> WaitingQueue<C> {
         let result =
             dry_run.as_mut().map(|copy| copy.dry_run_acquire(round.grant_time.stamp, acquire, alternative));
         match result {
-            // The trial grant on a copy of the resource failed, because a limit already has its maximum number of
-            // counters (one per subject or key). The earlier preview does not detect this error.
+            // The trial grant on a copy of the resource failed, because a limit already has its maximum
+            // number of counters (one per subject or key). The earlier preview does not detect this error.
             Some(Err(rejection)) => self.end_without_permit(id, Err(rejection), round),
-            // The request gets another call's cached result instead of a permit, so the limiter does not record its
-            // request id. Other waiters with the same id therefore stay in the queue, and are checked separately.
+            // The request gets another call's cached result instead of a permit, so the limiter does not
+            // record its request id. Other waiters with the same id therefore stay in the queue, and are
+            // checked separately.
             Some(Ok(CommandOutcome::Shared(_))) => {
                 self.propose(grantable, round);
             }
@@ -237,8 +247,8 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// Proposes the chosen request to the Raft log, together with all waiting requests that have the same request id. The limiter
-    /// answers these duplicates with the same permit.
+    /// Proposes the chosen request to the Raft log, together with all waiting requests that have the same
+    /// request id. The limiter answers these duplicates with the same permit.
     fn propose_with_duplicates(&mut self, grantable: Grantable, round: &mut TurnRound<C>) {
         let duplicates = self.waiters_with_same_request_id(grantable.candidate.arrival.id);
         self.propose(grantable, round);
@@ -248,7 +258,8 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// Charges the request to its consumer's fair share, removes it from the queue, and adds it to the round's proposals.
+    /// Charges the request to its consumer's fair share, removes it from the queue, and adds it to the
+    /// round's proposals.
     fn propose(&mut self, grantable: Grantable, round: &mut TurnRound<C>) {
         let Grantable { candidate, resource, alternative, passages } = grantable;
         if let Some(resource_queue) = self.resource_queues.get_mut(resource) {

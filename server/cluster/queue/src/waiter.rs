@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tollgate_limiter::{Acquire, CommandResult, Label, Nanos, ResourceName, Stamp};
 
-/// One moment, on two time scales. Timeouts and arrivals use the leader's monotonic clock, which keeps running when cluster time
-/// stands still. The capacity of limits follows cluster time.
+/// One moment, on two time scales. Timeouts and arrivals use the leader's monotonic clock, which keeps
+/// running when cluster time stands still. The capacity of limits follows cluster time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueTime {
     /// The leader's monotonic clock, counted from an arbitrary start.
@@ -35,11 +35,11 @@ pub struct WaiterId(pub(crate) u64);
 pub struct Waiter<C> {
     /// The request for a permit.
     pub acquire: Arc<Acquire>,
-    /// How long the request had already waited before it entered this queue. It is ordered as if it had spent that time in this
-    /// queue.
+    /// How long the request had already waited before it entered this queue. It is ordered as if it had spent
+    /// that time in this queue.
     pub waited_for: Nanos,
-    /// The maximum time that the request waits after it enters the queue. If zero, the queue tries once to grant it, and
-    /// otherwise denies it.
+    /// The maximum time that the request waits after it enters the queue. If zero, the queue tries once to
+    /// grant it, and otherwise denies it.
     pub max_wait: Nanos,
     /// The caller will ask again after a denial, so the request does not skip its turn when its wait ends.
     pub asks_again: bool,
@@ -51,18 +51,18 @@ pub struct Waiter<C> {
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "turns are few, and move once")]
 pub enum Turn<C> {
-    /// Propose the request to the Raft log now, for the chosen resource. It will be granted unless an earlier log entry uses the
-    /// capacity first.
+    /// Propose the request to the Raft log now, for the chosen resource. It will be granted unless an earlier
+    /// log entry uses the capacity first.
     Propose {
         /// The request to propose.
         waiter: Waiter<C>,
         /// The index of the chosen resource: 0 is the request's own resource, 1 its first alternative.
         alternative: u32,
-        /// The time of the grant: now, or an earlier time if [`WaitingQueue::catch_up`](super::WaitingQueue::catch_up) backdated
-        /// it.
+        /// The time of the grant: now, or an earlier time if
+        /// [`WaitingQueue::catch_up`](super::WaitingQueue::catch_up) backdated it.
         at: QueueTime,
-        /// The request's total waiting time up to `at`, including the time before it entered. If it enters again with this value
-        /// as `waited_for`, it keeps its place.
+        /// The request's total waiting time up to `at`, including the time before it entered. If it enters
+        /// again with this value as `waited_for`, it keeps its place.
         waited: Nanos,
     },
     /// The wait is over without a permit.

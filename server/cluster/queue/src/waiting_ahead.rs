@@ -6,15 +6,17 @@ use tollgate_limiter::{Acquire, Denial, Limiter, Nanos};
 
 use super::{WaitingQueue, queue::flow_key};
 
-/// How many of the newest requests in a group of similar requests are sampled to estimate the group's shortest `max_wait`.
-/// Sampling keeps denials fast.
+/// How many of the newest requests in a group of similar requests are sampled to estimate the group's
+/// shortest `max_wait`. Sampling keeps denials fast.
 const MAX_WAIT_SAMPLE_SIZE: usize = 16;
 
 impl<C> WaitingQueue<C> {
-    /// Estimates how many waiting requests would be served before a denied request. Only requests with the same consumer,
-    /// priority and limits count. The estimate is capped at the number that the limit can grant before they time out.
+    /// Estimates how many waiting requests would be served before a denied request. Only requests with the
+    /// same consumer, priority and limits count. The estimate is capped at the number that the limit can
+    /// grant before they time out.
     ///
-    /// Returns 0 for a request with a coalesce key, because such requests share one vendor call and need no permits of their own.
+    /// Returns 0 for a request with a coalesce key, because such requests share one vendor call and need no
+    /// permits of their own.
     pub fn waiting_ahead(&self, acquire: &Acquire, denial: &Denial, limiter: &Limiter) -> u32 {
         if acquire.coalesce_key.is_some() {
             return 0;
@@ -25,8 +27,9 @@ impl<C> WaitingQueue<C> {
 
     /// Returns `None` if no similar request waits.
     fn count_ahead(&self, acquire: &Acquire, denial: &Denial, limiter: &Limiter) -> Option<u64> {
-        // A request can accept several resources, and `denial.alternative` is the index of the one that the denial is about.
-        // Find the waiting requests with the same consumer, priority and limits, which together form the `flow_key`.
+        // A request can accept several resources, and `denial.alternative` is the index of the one that the
+        // denial is about. Find the waiting requests with the same consumer, priority and limits, which
+        // together form the `flow_key`.
         let choice = acquire.choice(denial.alternative)?;
         let resource_queue = self.resource_queues.get(&choice.resource)?;
         let members = resource_queue.members_of(&flow_key(limiter, acquire, denial.alternative))?;

@@ -1,5 +1,6 @@
-//! Golden scripts. Each file shows one rule of the queue, and is named after that rule. `UPDATE_GOLDENFILES=1 cargo test` writes
-//! the current output below each `---`. Read the diff before you commit it.
+//! Golden scripts. Each file shows one rule of the queue, and is named after that rule.
+//! `UPDATE_GOLDENFILES=1 cargo test` writes the current output below each `---`. Read the diff before you
+//! commit it.
 
 mod language;
 

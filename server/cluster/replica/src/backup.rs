@@ -1,4 +1,5 @@
-//! Exports a node's state as a [backup](tollgate_limiter::backup), while the node runs or from its data directory.
+//! Exports a node's state as a [backup](tollgate_limiter::backup), while the node runs or from its data
+//! directory.
 
 use std::{
     fs, io,
@@ -53,7 +54,8 @@ impl From<DataDirError> for ExportError {
     }
 }
 
-/// A point-in-time copy of a node's state. Taking the copy is cheap, and the caller encodes it on its own thread.
+/// A point-in-time copy of a node's state. Taking the copy is cheap, and the caller encodes it on its own
+/// thread.
 #[derive(Debug)]
 pub struct StateCopy {
     pub(crate) machine: Machine,
@@ -83,8 +85,8 @@ impl StateCopy {
         self.machine.limiter().tokens()
     }
 
-    /// Applies all remaining log entries, committed or not. A node without a quorum cannot know which entries were committed, and
-    /// clients may already have received responses for them.
+    /// Applies all remaining log entries, committed or not. A node without a quorum cannot know which entries
+    /// were committed, and clients may already have received responses for them.
     pub fn apply_whole_log(&mut self) -> Result<(), ExportError> {
         for entry in std::mem::take(&mut self.entries) {
             let position = (entry.index, entry.term);
@@ -108,7 +110,8 @@ impl StateCopy {
 
     /// Encodes the applied state as a backup file. `cluster` is the cluster's name.
     ///
-    /// If `confirmed_ago` is set, a quorum confirmed that the state was up to date at most that long before this copy was taken.
+    /// If `confirmed_ago` is set, a quorum confirmed that the state was up to date at most that long before
+    /// this copy was taken.
     pub fn back_up(&self, cluster: &str, confirmed_ago: Option<Nanos>) -> Result<Vec<u8>, ExportError> {
         let limiter = self.machine.limiter();
         let has_never_run = limiter.now() == Stamp::default();
@@ -124,8 +127,8 @@ impl StateCopy {
     }
 }
 
-/// Returns a backup file made from a stopped node's data directory. Opening a log repairs and extends its files, so this function
-/// reads a temporary copy in `scratch`, and changes nothing in `path`.
+/// Returns a backup file made from a stopped node's data directory. Opening a log repairs and extends its
+/// files, so this function reads a temporary copy in `scratch`, and changes nothing in `path`.
 pub fn of_data_dir(path: &Path, scratch: &Path) -> Result<Vec<u8>, ExportError> {
     if !path.join("log").try_exists()? {
         return Err(ExportError::NoDataDir(path.into()));
@@ -144,7 +147,8 @@ pub fn of_data_dir(path: &Path, scratch: &Path) -> Result<Vec<u8>, ExportError> 
     state.back_up(&data_dir.identity().cluster, never_confirmed)
 }
 
-/// Copies the files' contents without their permissions, so that the copies are writable even if the originals are not.
+/// Copies the files' contents without their permissions, so that the copies are writable even if the
+/// originals are not.
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for file in fs::read_dir(from)? {

@@ -9,8 +9,9 @@ use minicbor::{
 
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A large byte string, stored in chunks of equal size. A growing `Vec` would copy all its bytes and temporarily need more than
-/// twice the memory, which can be gigabytes for a snapshot. It is encoded as a single byte string.
+/// A large byte string, stored in chunks of equal size. A growing `Vec` would copy all its bytes and
+/// temporarily need more than twice the memory, which can be gigabytes for a snapshot. It is encoded as a
+/// single byte string.
 #[derive(Debug, Default)]
 pub struct ChunkedBuffer {
     /// All chunks except the last are full.
@@ -19,8 +20,8 @@ pub struct ChunkedBuffer {
 }
 
 impl ChunkedBuffer {
-    /// Creates a buffer from the bytes that the callback `write` produces. Calls `pause` whenever one chunk of the buffer is
-    /// full.
+    /// Creates a buffer from the bytes that the callback `write` produces. Calls `pause` whenever one chunk
+    /// of the buffer is full.
     pub fn from_writer<R: FnMut()>(write: impl FnOnce(&mut Sink<R>), pause: R) -> ChunkedBuffer {
         let mut sink = Sink { buffer: ChunkedBuffer::default(), pause };
         write(&mut sink);

@@ -1,36 +1,41 @@
 //! Cluster time: a single clock for the whole cluster, built from node clocks that may be wrong.
 //!
-//! The leader stamps each entry, and no node reads a clock to apply it. A stamp is the previous stamp plus the time that has
-//! elapsed on the leader's *boot* clock. That is a monotonic clock which also counts sleep, so jumps of a wall
-//! clock do not affect it. An *anchor* pairs a stamp with a reading of the local boot clock.
+//! The leader stamps each entry, and no node reads a clock to apply it. A stamp is the previous stamp plus
+//! the time that has elapsed on the leader's *boot* clock. That is a monotonic clock which also counts sleep,
+//! so jumps of a wall clock do not affect it. An *anchor* pairs a stamp with a reading of the local boot
+//! clock.
 //!
-//! * A follower re-anchors its clock at each entry from the current leader. If it later becomes leader, its time lags by the
-//!   delivery delay of the last entry. That error is safe: buckets refill later and leases last longer.
-//! * Leaders lag by different amounts, and a new leader must not make up for its predecessor's lag, or a lease granted by the
-//!   lagging leader would end early. So a new leader continues from its predecessor's last entry, even if its own anchor lags
-//!   less.
-//! * A leader keeps the anchor that it started with. If it re-anchored at its own entries, each entry would lose the time between
-//!   being proposed and being applied, and time would stand still under load.
+//! * A follower re-anchors its clock at each entry from the current leader. If it later becomes leader, its
+//!   time lags by the delivery delay of the last entry. That error is safe: buckets refill later and leases
+//!   last longer.
+//! * Leaders lag by different amounts, and a new leader must not make up for its predecessor's lag, or a
+//!   lease granted by the lagging leader would end early. So a new leader continues from its predecessor's
+//!   last entry, even if its own anchor lags less.
+//! * A leader keeps the anchor that it started with. If it re-anchored at its own entries, each entry would
+//!   lose the time between being proposed and being applied, and time would stand still under load.
 //!
 //! # Wall time
 //!
-//! Any one wall clock may be wrong, so the cluster uses the median of the voters' clocks. Often only bounds on it are known, the
-//! *lower median* and the *upper median*. If two of three clocks were read, say 12:00 and 12:05, these are the bounds: the middle
-//! clock lies in that range whatever the third clock shows.
+//! Any one wall clock may be wrong, so the cluster uses the median of the voters' clocks. Often only bounds
+//! on it are known, the *lower median* and the *upper median*. If two of three clocks were read, say 12:00
+//! and 12:05, these are the bounds: the middle clock lies in that range whatever the third clock shows.
 //!
-//! Network delay widens the range. A peer's clock now shows at least the reading that it sent. It shows at most that reading plus
-//! the time since this node sent the timestamp that the peer echoed with it ([`super::echoes`]).
+//! Network delay widens the range. A peer's clock now shows at least the reading that it sent. It shows at
+//! most that reading plus the time since this node sent the timestamp that the peer echoed with it
+//! ([`super::echoes`]).
 //!
-//! Wall time, which calendar-aligned windows use, is the lower median, and never goes backwards. Without readings from a quorum,
-//! it advances at the same rate as cluster time.
+//! Wall time, which calendar-aligned windows use, is the lower median, and never goes backwards. Without
+//! readings from a quorum, it advances at the same rate as cluster time.
 //!
 //! # Outages
 //!
-//! After a restart there is no anchor, because no boot clock measured the outage. Time stands still until the wall clocks of
-//! a quorum have been read. Then it advances by the shortest possible outage: from the upper median at the last stamp, which each
-//! entry carries, to the lower median now. So neither one wrong clock nor a delayed reading creates time, and with it quota.
+//! After a restart there is no anchor, because no boot clock measured the outage. Time stands still until the
+//! wall clocks of a quorum have been read. Then it advances by the shortest possible outage: from the upper
+//! median at the last stamp, which each entry carries, to the lower median now. So neither one wrong clock
+//! nor a delayed reading creates time, and with it quota.
 //!
-//! The leader proposes nothing until it knows both medians. Without the upper one, the next outage would seem to begin too early.
+//! The leader proposes nothing until it knows both medians. Without the upper one, the next outage would seem
+//! to begin too early.
 
 mod peer_clock;
 
@@ -43,8 +48,8 @@ pub use self::peer_clock::WALL_READING_AGE_MAX;
 use self::peer_clock::{PeerClock, WallReading};
 use super::members::NodeId;
 
-/// The maximum drift of a boot clock, in parts per million. This is the largest correction that NTP applies to a healthy
-/// oscillator.
+/// The maximum drift of a boot clock, in parts per million. This is the largest correction that NTP applies
+/// to a healthy oscillator.
 const DRIFT_PPM_MAX: u64 = 500;
 
 /// Cluster time as one node knows it.
@@ -56,8 +61,8 @@ pub struct ClusterClock {
     peers: BTreeMap<NodeId, PeerClock>,
 }
 
-/// A reference point for computing cluster time from this node's boot clock. When that clock showed `boot`, cluster
-/// time was at least `stamp`.
+/// A reference point for computing cluster time from this node's boot clock. When that clock showed `boot`,
+/// cluster time was at least `stamp`.
 #[derive(Clone, Copy, Debug)]
 struct Anchor {
     stamp: Stamp,
@@ -67,8 +72,8 @@ struct Anchor {
 }
 
 impl Anchor {
-    /// Estimates the leader's cluster time at the local time `boot`, by adding the elapsed time to this timestamp. Subtracts
-    /// the maximum clock drift, so the estimate is never too high.
+    /// Estimates the leader's cluster time at the local time `boot`, by adding the elapsed time to this
+    /// timestamp. Subtracts the maximum clock drift, so the estimate is never too high.
     fn earliest_time_at(self, boot: Nanos) -> Stamp {
         let elapsed = boot.saturating_sub(self.boot);
         // Count the drift twice, because this node's clock may run fast while the leader's clock runs slow.
@@ -82,11 +87,13 @@ impl Anchor {
 pub struct AppliedStamp {
     /// The state machine's time after applying the log entry or snapshot.
     pub time: Stamp,
-    /// The term of the leader that issued the timestamp. `None` for a snapshot, which does not record that term.
+    /// The term of the leader that issued the timestamp. `None` for a snapshot, which does not record that
+    /// term.
     pub term: Option<u64>,
     /// The leader issued the timestamp at or before this time, measured on this node's boot clock.
     pub issued_no_later_than: Nanos,
-    /// Whether the timestamp comes from the current leader, and so is recent. Any other timestamp may date from before an outage.
+    /// Whether the timestamp comes from the current leader, and so is recent. Any other timestamp may date
+    /// from before an outage.
     pub is_from_current_leader: bool,
 }
 
@@ -96,8 +103,8 @@ impl ClusterClock {
         ClusterClock { own_id, anchor: None, peers: BTreeMap::new() }
     }
 
-    /// Records a reading of a peer's wall clock. If `read_after` is set, the peer took the reading after this node's boot
-    /// clock showed that value.
+    /// Records a reading of a peer's wall clock. If `read_after` is set, the peer took the reading after this
+    /// node's boot clock showed that value.
     pub fn record_peer(
         &mut self,
         from: NodeId,
@@ -106,19 +113,21 @@ impl ClusterClock {
         now: ClockReading,
     ) {
         let lower_bound = WallReading { wall, at: now.boot };
-        // Messages can arrive out of order, or without `read_after`, so keep the more recent of the two upper bounds.
+        // Messages can arrive out of order, or without `read_after`, so keep the more recent of the two upper
+        // bounds.
         let old_upper_bound = self.peers.get(&from).and_then(|peer| peer.upper_bound);
         let new_upper_bound = read_after.map(|at| WallReading { wall, at });
         let upper_bound = old_upper_bound.into_iter().chain(new_upper_bound).max_by_key(|reading| reading.at);
         self.peers.insert(from, PeerClock { lower_bound, upper_bound });
     }
 
-    /// Sets this node's cluster clock to the timestamp of an applied log entry. The entry comes from another leader, or from an
-    /// earlier term of this node.
+    /// Sets this node's cluster clock to the timestamp of an applied log entry. The entry comes from another
+    /// leader, or from an earlier term of this node.
     ///
-    /// If the clock was last set by the same leader, an entry that arrives late does not set it back. The clock then keeps the
-    /// time that has passed since, minus the possible drift between the two nodes. If the clock is not running yet, only a recent
-    /// entry starts it, because the age of other entries is unknown.
+    /// If the clock was last set by the same leader, an entry that arrives late does not set it back. The
+    /// clock then keeps the time that has passed since, minus the possible drift between the two nodes. If
+    /// the clock is not running yet, only a recent entry starts it, because the age of other entries is
+    /// unknown.
     pub fn follow(&mut self, applied: AppliedStamp) {
         let AppliedStamp { time: entry_time, term, issued_no_later_than, is_from_current_leader } = applied;
         if seeded_bug!("lag-is-made-up") && self.anchor.is_some() && !is_from_current_leader {
@@ -131,15 +140,18 @@ impl ClusterClock {
                 let time_by_old_anchor = anchor.earliest_time_at(issued_no_later_than);
                 entry_time.max(time_by_old_anchor)
             }
-            // The clock starts, or the leader may have changed. Adopt that leader's time, even if it lags behind the old anchor.
+            // The clock starts, or the leader may have changed. Adopt that leader's time, even if it lags
+            // behind the old anchor.
             _ => entry_time,
         };
         self.anchor = Some(Anchor { stamp, boot: issued_no_later_than, term });
     }
 
-    /// Moves the leader's cluster clock forward if the state machine's time is ahead of it, as happens when a backup is restored.
+    /// Moves the leader's cluster clock forward if the state machine's time is ahead of it, as happens when a
+    /// backup is restored.
     ///
-    /// `applied_time` is the state machine's time, and `boot` is the current reading of this node's boot clock.
+    /// `applied_time` is the state machine's time, and `boot` is the current reading of this node's boot
+    /// clock.
     pub fn advance_to(&mut self, applied_time: Stamp, boot: Nanos) {
         let Some(anchor) = &mut self.anchor else { return };
         let clock_time = anchor.stamp.after(boot.saturating_sub(anchor.boot));
@@ -151,12 +163,12 @@ impl ClusterClock {
 
     /// Starts the leader's cluster clock if it is not running yet, as after a restart of all nodes.
     ///
-    /// The clock continues from `applied_time`, the last timestamp in the log, plus the length of the outage. That length is the
-    /// voters' current wall time minus `last_wall_at_most`, an upper bound on the wall time at that last timestamp. A new cluster
-    /// starts at cluster time zero, with the voters' wall time.
+    /// The clock continues from `applied_time`, the last timestamp in the log, plus the length of the outage.
+    /// That length is the voters' current wall time minus `last_wall_at_most`, an upper bound on the wall
+    /// time at that last timestamp. A new cluster starts at cluster time zero, with the voters' wall time.
     ///
-    /// Returns an upper bound on the current wall time, or `None` if no bound is known. The clock does not start without this
-    /// bound, because the length of the next outage could not be measured.
+    /// Returns an upper bound on the current wall time, or `None` if no bound is known. The clock does not
+    /// start without this bound, because the length of the next outage could not be measured.
     pub fn resume(
         &mut self,
         applied_time: Stamp,
@@ -179,8 +191,8 @@ impl ClusterClock {
         Some(wall_now_at_most)
     }
 
-    /// Returns the current cluster time and wall time. The result is never earlier than `applied_time`, the time of the last
-    /// applied log entry.
+    /// Returns the current cluster time and wall time. The result is never earlier than `applied_time`, the
+    /// time of the last applied log entry.
     pub fn stamp(&self, applied_time: Stamp, voters: &[NodeId], now: ClockReading) -> Stamp {
         let Some(anchor) = self.anchor else { return applied_time };
         let elapsed = if seeded_bug!("wall-clock-stamps") {
@@ -195,11 +207,11 @@ impl ClusterClock {
         stamp.max(applied_time)
     }
 
-    /// Returns how far node `id`'s wall clock is ahead of this node's (negative if it is behind), or `None` without a recent
-    /// reading.
+    /// Returns how far node `id`'s wall clock is ahead of this node's (negative if it is behind), or `None`
+    /// without a recent reading.
     ///
-    /// Network delay makes the offset uncertain, so this returns the possible offset that is closest to zero. A delayed message
-    /// therefore never makes a clock appear to be behind.
+    /// Network delay makes the offset uncertain, so this returns the possible offset that is closest to zero.
+    /// A delayed message therefore never makes a clock appear to be behind.
     pub fn offset_ns(&self, id: NodeId, now: ClockReading) -> Option<i64> {
         if id == self.own_id {
             return Some(0);
@@ -207,8 +219,8 @@ impl ClusterClock {
         self.peers.get(&id)?.offset_ns(now)
     }
 
-    /// Returns a lower bound on the median of the voters' wall clocks. A voter without a recent reading counts as the earliest
-    /// clock. Returns `None` without recent readings from a quorum.
+    /// Returns a lower bound on the median of the voters' wall clocks. A voter without a recent reading
+    /// counts as the earliest clock. Returns `None` without recent readings from a quorum.
     fn lower_median(&self, voters: &[NodeId], now: ClockReading) -> Option<WallTime> {
         let wall_times = self.wall_times(voters, now, |peer| Some(peer.lower_bound))?;
         if seeded_bug!("fastest-wall-clock") {
@@ -217,8 +229,8 @@ impl ClusterClock {
         wall_times.iter().rev().nth(voters.len() / 2).copied()
     }
 
-    /// Returns an upper bound on the median of the voters' wall clocks. A voter without a recent reading counts as the latest
-    /// clock.
+    /// Returns an upper bound on the median of the voters' wall clocks. A voter without a recent reading
+    /// counts as the latest clock.
     fn upper_median(&self, voters: &[NodeId], now: ClockReading) -> Option<WallTime> {
         let wall_times = self.wall_times(voters, now, |peer| peer.upper_bound)?;
         if seeded_bug!("fastest-wall-clock") {
@@ -227,8 +239,8 @@ impl ClusterClock {
         wall_times.get(voters.len() / 2).copied()
     }
 
-    /// Estimates the current wall time of each voter, in ascending order. `reading_of` selects the lower or the upper bound on a
-    /// peer's clock. Returns `None` without recent readings from a quorum.
+    /// Estimates the current wall time of each voter, in ascending order. `reading_of` selects the lower or
+    /// the upper bound on a peer's clock. Returns `None` without recent readings from a quorum.
     fn wall_times(
         &self,
         voters: &[NodeId],

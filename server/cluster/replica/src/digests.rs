@@ -1,4 +1,5 @@
-//! Compares digests of the state with the leader's: a replica whose state has diverged stops before it grants anything.
+//! Compares digests of the state with the leader's: a replica whose state has diverged stops before it grants
+//! anything.
 
 use std::collections::VecDeque;
 
@@ -9,8 +10,8 @@ const DIGESTS_MAX: usize = 8_192;
 
 /// Checksums (digests) of the state, kept to detect that this node differs from the leader.
 ///
-/// Holds this node's digests after its most recent log entries. If the leader sent a digest for an entry that this node has not
-/// applied yet, holds that digest too.
+/// Holds this node's digests after its most recent log entries. If the leader sent a digest for an entry that
+/// this node has not applied yet, holds that digest too.
 #[derive(Debug, Default)]
 pub struct Digests {
     // The digests at consecutive entries, ending at index `last_index`.
@@ -47,7 +48,8 @@ impl Digests {
         }
     }
 
-    /// Compares the leader's digest at `index` with this node's, either now or once this node has applied that entry.
+    /// Compares the leader's digest at `index` with this node's, either now or once this node has applied
+    /// that entry.
     pub fn expect(&mut self, leader: NodeId, index: u64, digest: u64) -> Result<(), Fatal> {
         let expected = Expected { leader, index, digest };
         if index > self.last_index {
@@ -63,7 +65,8 @@ impl Digests {
         (self.last_index, self.ring.back().copied().unwrap_or_default())
     }
 
-    /// Fails if this node had a different digest at the same log index. Succeeds if that digest is too old to be in the ring.
+    /// Fails if this node had a different digest at the same log index. Succeeds if that digest is too old to
+    /// be in the ring.
     fn compare(&self, expected: Expected) -> Result<(), Fatal> {
         let Expected { leader, index, digest: theirs } = expected;
         let entries_ago = usize::try_from(self.last_index - index).unwrap_or(usize::MAX);

@@ -17,7 +17,8 @@ pub const GROUP: u64 = 0;
 /// The maximum number of commands in one log entry.
 pub const COMMANDS_MAX: u64 = 4_096;
 
-/// The size at which a log entry accepts no more commands. This keeps it well below the size limit of a message.
+/// The size at which a log entry accepts no more commands. This keeps it well below the size limit of a
+/// message.
 pub const BYTES_FULL: usize = 512 << 10;
 
 /// Records a member's [`Incarnation`], on first contact with that member.
@@ -29,7 +30,8 @@ pub struct Registration {
     /// The member's incarnation.
     #[n(1)]
     pub incarnation: Incarnation,
-    /// The highest log version that the member supports. Recorded since [`LogVersion::MEMBER_VERSIONS_ARE_RECORDED`].
+    /// The highest log version that the member supports. Recorded since
+    /// [`LogVersion::MEMBER_VERSIONS_ARE_RECORDED`].
     #[n(2)]
     pub log_version: Option<LogVersion>,
 }
@@ -37,8 +39,8 @@ pub struct Registration {
 /// A fact that the leader writes to the log, so that later leaders know it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Record {
-    /// Sets the random identity that distinguishes this cluster from others with the same name. Ignored if the identity is
-    /// already set.
+    /// Sets the random identity that distinguishes this cluster from others with the same name. Ignored if
+    /// the identity is already set.
     #[n(0)]
     Founding(#[n(0)] Founding),
     /// Starts monitoring a proxy. The proxy is listed as gone if its reports stop.
@@ -49,14 +51,16 @@ pub enum Record {
     ForgetProxy(#[n(0)] ProxyId),
 }
 
-/// The log's record of a monitored proxy. It lets a new leader notice a missing proxy that has never reported to that leader.
+/// The log's record of a monitored proxy. It lets a new leader notice a missing proxy that has never reported
+/// to that leader.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchedProxy {
-    /// For each vendor API that the proxy serves: its resource, and the id of the proxy's database if deferred calls wait there.
+    /// For each vendor API that the proxy serves: its resource, and the id of the proxy's database if
+    /// deferred calls wait there.
     #[n(0)]
     pub upstreams: Vec<(ResourceName, Option<u64>)>,
-    /// Whether the proxy is expected to be running. After a clean shutdown, a proxy is monitored only because it has left
-    /// deferred calls or problems behind.
+    /// Whether the proxy is expected to be running. After a clean shutdown, a proxy is monitored only because
+    /// it has left deferred calls or problems behind.
     #[n(1)]
     pub stays: bool,
     /// The problems that a stopped proxy has left behind, until another proxy takes over.
@@ -64,12 +68,12 @@ pub struct WatchedProxy {
     pub problems: Vec<crate::call::ProxyUpstream>,
 }
 
-/// The payload of a Raft log entry. Applying it first advances the time to its timestamp, then runs the commands, and then stores
-/// the registrations and records.
+/// The payload of a Raft log entry. Applying it first advances the time to its timestamp, then runs the
+/// commands, and then stores the registrations and records.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Entry {
-    /// The log version under which the entry is applied. It never decreases within a log. Tollgate 0.1.0 stops at any value other
-    /// than 1, because it cannot know how the other nodes apply such an entry.
+    /// The log version under which the entry is applied. It never decreases within a log. Tollgate 0.1.0
+    /// stops at any value other than 1, because it cannot know how the other nodes apply such an entry.
     #[n(0)]
     pub log_version: LogVersion,
     /// The Raft group, which is always [`GROUP`].
@@ -84,14 +88,16 @@ pub struct Entry {
     /// The members whose data directories this entry registers.
     #[n(4)]
     pub registrations: Vec<Registration>,
-    /// An upper bound on the wall time at which the entry was proposed. It is used to measure the length of an outage: see
-    /// [`super::cluster_time`].
+    /// An upper bound on the wall time at which the entry was proposed. It is used to measure the length of
+    /// an outage: see [`super::cluster_time`].
     #[n(5)]
     pub wall_at_most: WallTime,
-    /// The lengths of the longest waiting queues, sampled periodically for the history. Added in [`LogVersion::HISTORY`].
+    /// The lengths of the longest waiting queues, sampled periodically for the history. Added in
+    /// [`LogVersion::HISTORY`].
     #[cbor(n(6), default, skip_if = "Vec::is_empty")]
     pub queues: Vec<QueueLength>,
-    /// The caller of each audited command, with the command's position in `commands`. Added in [`LogVersion::AUDIT`].
+    /// The caller of each audited command, with the command's position in `commands`. Added in
+    /// [`LogVersion::AUDIT`].
     #[cbor(n(7), default, skip_if = "Vec::is_empty")]
     pub actors: Vec<(u32, Actor)>,
     /// The cluster's identity, and changes to the set of monitored proxies. Added in
@@ -101,7 +107,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Decodes an entry whose log version is at most `highest_supported`. The error is a human-readable reason.
+    /// Decodes an entry whose log version is at most `highest_supported`. The error is a human-readable
+    /// reason.
     pub fn decode(bytes: &[u8], highest_supported: LogVersion) -> Result<Entry, String> {
         // Check the log version first, because a newer version may encode entries differently.
         check_log_version(decode_log_version(bytes)?, highest_supported)?;
@@ -125,8 +132,9 @@ pub fn check_log_version(log_version: LogVersion, highest_supported: LogVersion)
     Ok(())
 }
 
-/// Decodes commands like the derived decoder, but clones a command whose bytes equal those of the previous command, so that both
-/// share memory. This is common: workers request many permits at a time, and their requests are equal if they have no ids.
+/// Decodes commands like the derived decoder, but clones a command whose bytes equal those of the previous
+/// command, so that both share memory. This is common: workers request many permits at a time, and their
+/// requests are equal if they have no ids.
 fn decode_commands<'b, C>(d: &mut Decoder<'b>, ctx: &mut C) -> Result<Vec<Command>, minicbor::decode::Error> {
     let count =
         d.array()?.ok_or_else(|| minicbor::decode::Error::message("the array of commands has no length"))?;
@@ -177,7 +185,8 @@ impl EntryBuilder {
         }
     }
 
-    /// Adds a command. If it repeats the previous request, copies the bytes of that request instead of encoding it again.
+    /// Adds a command. If it repeats the previous request, copies the bytes of that request instead of
+    /// encoding it again.
     pub fn push(&mut self, command: Command) {
         let begin = self.encoded.len();
         match self.commands.last() {
@@ -206,7 +215,8 @@ impl EntryBuilder {
         self.queues = queues;
     }
 
-    /// Adds a [`Record`] to the log entry: the cluster's identity, or a change to the set of monitored proxies.
+    /// Adds a [`Record`] to the log entry: the cluster's identity, or a change to the set of monitored
+    /// proxies.
     pub fn record(&mut self, record: Record) {
         self.records.push(record);
     }
@@ -216,7 +226,8 @@ impl EntryBuilder {
         self.commands.len() as u64 >= COMMANDS_MAX || self.encoded.len() >= BYTES_FULL
     }
 
-    /// Returns the entry together with its encoding for the log, so that the leader can apply the entry without decoding it.
+    /// Returns the entry together with its encoding for the log, so that the leader can apply the entry
+    /// without decoding it.
     pub fn finish(
         self,
         log_version: LogVersion,
@@ -246,15 +257,15 @@ fn share_one_request(one: &Command, other: &Command) -> bool {
     matches!((one, other), (Command::Acquire(one), Command::Acquire(other)) if Arc::ptr_eq(one, other))
 }
 
-/// Encodes `entry`, whose commands are already in `encoded_commands`. The output must equal that of the derived encoder of
-/// [`Entry`], which a test checks.
+/// Encodes `entry`, whose commands are already in `encoded_commands`. The output must equal that of the
+/// derived encoder of [`Entry`], which a test checks.
 fn encode_entry(
     entry: &Entry,
     encoded_commands: &[u8],
 ) -> Result<Vec<u8>, minicbor::encode::Error<Infallible>> {
     let mut e = Encoder::new(Vec::with_capacity(encoded_commands.len() + 64));
-    // Write the six required fields, and then the optional fields up to the last that is not empty. Fields are identified by
-    // their position, so an empty field must be written if another field follows it.
+    // Write the six required fields, and then the optional fields up to the last that is not empty. Fields
+    // are identified by their position, so an empty field must be written if another field follows it.
     let writes_records = !entry.records.is_empty();
     let writes_actors = writes_records || !entry.actors.is_empty();
     let writes_queues = writes_actors || !entry.queues.is_empty();
@@ -297,7 +308,8 @@ pub enum Change {
     /// Removes a member.
     #[n(2)]
     Remove(#[n(0)] NodeId),
-    /// Promotes a learner, and removes the voter that has the same address. Added in [`LogVersion::LEADER_ASSIGNS_NODE_IDS`].
+    /// Promotes a learner, and removes the voter that has the same address. Added in
+    /// [`LogVersion::LEADER_ASSIGNS_NODE_IDS`].
     #[n(3)]
     Replace {
         /// The voter to remove.
@@ -371,7 +383,8 @@ mod tests {
             acquire: acquire.clone(),
             alternative,
         };
-        // The fourth command equals the third, but has its own allocation. The sixth and seventh differ only in their last byte.
+        // The fourth command equals the third, but has its own allocation. The sixth and seventh differ only
+        // in their last byte.
         let commands = vec![
             Command::Acquire(sync.clone()),
             Command::Acquire(sync.clone()),

@@ -1,4 +1,5 @@
-//! The boundary between async code and the replica. Calls enter through a bounded queue, and their replies come back.
+//! The boundary between async code and the replica. Calls enter through a bounded queue, and their replies
+//! come back.
 
 use std::{
     sync::{
@@ -25,14 +26,15 @@ use super::{
 /// The maximum number of calls queued for the replica. Further calls are rejected with an overload error.
 pub const CALLS_QUEUED_MAX: usize = 16_384;
 
-/// The maximum number of unanswered calls that carry an access token. A call that is allowed to wait for a permit stops counting
-/// when the replica receives it.
+/// The maximum number of unanswered calls that carry an access token. A call that is allowed to wait for a
+/// permit stops counting when the replica receives it.
 ///
-/// One token may use at most half of this number, and its further calls get an overload error. That half is less than
-/// [`CALLS_QUEUED_MAX`], so one token cannot fill the replica's inbox.
+/// One token may use at most half of this number, and its further calls get an overload error. That half is
+/// less than [`CALLS_QUEUED_MAX`], so one token cannot fill the replica's inbox.
 const CALLS_OPEN_MAX: usize = 24_576;
 
-/// The maximum number of peer events queued for the replica. Further messages are dropped, and Raft resends them.
+/// The maximum number of peer events queued for the replica. Further messages are dropped, and Raft resends
+/// them.
 pub const PEER_EVENTS_QUEUED_MAX: usize = 4_096;
 
 /// The retry delay suggested to a caller that was rejected with an overload error.
@@ -41,8 +43,8 @@ pub const OVERLOADED_RETRY_AFTER: Nanos = Nanos::from_millis(50);
 /// The maximum number of queued requests for monitoring statistics ([`Figures`]). Further requests fail.
 const FIGURES_REQUESTS_MAX: usize = 8;
 
-/// The timeout of a request for monitoring statistics ([`Figures`]). The replica responds at its next tick, which normally comes
-/// far sooner.
+/// The timeout of a request for monitoring statistics ([`Figures`]). The replica responds at its next tick,
+/// which normally comes far sooner.
 const FIGURES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event that the transport reports to the replica.
@@ -56,8 +58,8 @@ pub enum PeerEvent {
         from: NodeId,
         /// The reading of the peer's wall clock.
         wall: WallTime,
-        /// The peer sent the report after this time on this node's boot clock, which bounds the report's age. `None` if
-        /// unknown.
+        /// The peer sent the report after this time on this node's boot clock, which bounds the report's age.
+        /// `None` if unknown.
         since: Option<Nanos>,
         /// The index of a log entry that the peer has applied.
         digest_index: u64,
@@ -79,12 +81,14 @@ pub enum PeerEvent {
     },
 }
 
-/// The status of the replica for the rest of the node. Urgent changes are published at once, and others at the next tick.
+/// The status of the replica for the rest of the node. Urgent changes are published at once, and others at
+/// the next tick.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// This node.
     pub id: NodeId,
-    /// The leader, if known. This node counts as the leader only once it has applied the no-op of its own term.
+    /// The leader, if known. This node counts as the leader only once it has applied the no-op of its own
+    /// term.
     pub leader: Option<NodeId>,
     /// The Raft term.
     pub term: u64,
@@ -92,10 +96,11 @@ pub struct Status {
     pub commit_index: u64,
     /// The last log entry that this node has applied.
     pub applied_index: u64,
-    /// Whether this node's free disk space is below its reserve. Such a node stays leader only while no other voter has space,
-    /// and then rejects all writes.
+    /// Whether this node's free disk space is below its reserve. Such a node stays leader only while no other
+    /// voter has space, and then rejects all writes.
     pub disk_is_low: bool,
-    /// Whether this node is a Raft learner, or the membership change that makes it a voter is still in progress.
+    /// Whether this node is a Raft learner, or the membership change that makes it a voter is still in
+    /// progress.
     pub is_joining: bool,
     /// Whether the node has been asked to shut down.
     pub is_shutting_down: bool,
@@ -126,7 +131,8 @@ struct CallSender {
     calls: mpsc::Sender<(Call, OpenCall<ReplySender>)>,
     next_number: AtomicU64,
     abandoned: mpsc::UnboundedSender<Abandoned>,
-    /// Limits the unanswered calls of each access token. A call holds one *place* (a semaphore permit) while it is counted.
+    /// Limits the unanswered calls of each access token. A call holds one *place* (a semaphore permit) while
+    /// it is counted.
     token_places: Arc<FairSemaphore>,
 }
 
@@ -143,8 +149,8 @@ pub enum Abandoned {
 pub struct ReplicaInbox {
     /// Incoming calls, each with the bookkeeping that holds its reply channel.
     pub calls: mpsc::Receiver<(Call, OpenCall<ReplySender>)>,
-    /// Cancelled calls and undelivered permits. The channel is unbounded, because dropping an item would leak capacity. It stays
-    /// small, because each unanswered call adds at most two items.
+    /// Cancelled calls and undelivered permits. The channel is unbounded, because dropping an item would leak
+    /// capacity. It stays small, because each unanswered call adds at most two items.
     pub abandoned: mpsc::UnboundedReceiver<Abandoned>,
     /// Messages and reports from the transport.
     pub peer_events: mpsc::Receiver<PeerEvent>,
@@ -184,14 +190,14 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
 }
 
 impl ReplicaHandle {
-    /// Queues calls for this node's replica, in order. Only the leader's replica executes them. Dropping the replies
-    /// cancels the calls: they leave the queue at once, and undelivered grants are given back.
+    /// Queues calls for this node's replica, in order. Only the leader's replica executes them. Dropping the
+    /// replies cancels the calls: they leave the queue at once, and undelivered grants are given back.
     ///
     /// The calls can belong to many clients if another node forwarded them together.
     pub fn call_batch(&self, calls: Vec<Call>) -> Replies {
         const OVERLOADED: ReplicaError = ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
-        // A call needs a slot in the inbox. With an access token, it also needs one of that token's places for unanswered calls.
-        // Each token gets places for all of its calls in this batch, or for none.
+        // A call needs a slot in the inbox. With an access token, it also needs one of that token's places
+        // for unanswered calls. Each token gets places for all of its calls in this batch, or for none.
         let mut places_by_token = self.sender.token_places.take_all(calls.iter().filter_map(Call::token));
         let inbox_slots = match self.sender.calls.try_reserve_many(calls.len()) {
             Ok(inbox_slots) => inbox_slots,
@@ -201,14 +207,15 @@ impl ReplicaHandle {
             }
         };
         let first_number = self.sender.next_number.fetch_add(calls.len() as u64, Ordering::Relaxed);
-        // Notify the replica of a cancellation only for calls that may wait in the queue. Other calls are decided soon, and the
-        // replica notices the cancellation when it sends the reply.
+        // Notify the replica of a cancellation only for calls that may wait in the queue. Other calls are
+        // decided soon, and the replica notices the cancellation when it sends the reply.
         let may_wait = calls.iter().map(|call| call.wait().is_some());
         let (replies, reply_senders) = replies(self.sender.clone(), first_number, may_wait);
         let numbered_slots = (first_number..).zip(inbox_slots);
         let calls_with_senders = calls.into_iter().zip(reply_senders);
         for ((number, inbox_slot), (call, reply_sender)) in numbered_slots.zip(calls_with_senders) {
-            // Count the call towards its access token's limit on unanswered calls, and reject it if that limit is reached.
+            // Count the call towards its access token's limit on unanswered calls, and reject it if that
+            // limit is reached.
             let reply_sender = match call.token() {
                 None => reply_sender,
                 Some(token) => match places_by_token.get_mut(&token).and_then(Vec::pop) {
@@ -230,33 +237,36 @@ impl ReplicaHandle {
         self.call_batch(vec![call]).single_reply()
     }
 
-    /// Gives back a permit that reached no client. Unlike a call, this is never rejected with an overload error.
+    /// Gives back a permit that reached no client. Unlike a call, this is never rejected with an overload
+    /// error.
     pub fn give_back(&self, permit: PermitId) {
         self.sender.give_back(permit);
     }
 
-    /// Passes a peer event to the replica. If the queue is full, drops the event and returns false. Raft resends lost messages.
+    /// Passes a peer event to the replica. If the queue is full, drops the event and returns false. Raft
+    /// resends lost messages.
     pub fn deliver(&self, event: PeerEvent) -> bool {
         self.peer_events.try_send(event).is_ok()
     }
 
-    /// Passes a peer event to the replica, and waits if the queue is full. Use this for events that must not be dropped, because
-    /// nothing resends them.
+    /// Passes a peer event to the replica, and waits if the queue is full. Use this for events that must not
+    /// be dropped, because nothing resends them.
     pub async fn report(&self, event: PeerEvent) {
         // This fails only once the replica has ended.
         let _ = self.peer_events.send(event).await;
     }
 
-    /// Returns the usage figures of all resources as this node knows them, whether or not it leads. Blocks until the replica's
-    /// next tick, so do not call it from async code. Returns `None` if the replica has stopped, or is busy for seconds.
+    /// Returns the usage figures of all resources as this node knows them, whether or not it leads. Blocks
+    /// until the replica's next tick, so do not call it from async code. Returns `None` if the replica has
+    /// stopped, or is busy for seconds.
     pub fn figures(&self) -> Option<Figures> {
         let (reply_to, figures) = sync_channel(1);
         self.figures_requests.try_send(reply_to).ok()?;
         figures.recv_timeout(FIGURES_TIMEOUT).ok()
     }
 
-    /// Returns a copy of this node's state, taken at the replica's next tick. Works on any node. Returns `None` if the replica
-    /// has stopped.
+    /// Returns a copy of this node's state, taken at the replica's next tick. Works on any node. Returns
+    /// `None` if the replica has stopped.
     pub async fn copy_state(&self) -> Option<StateCopy> {
         let (reply_to, copy) = oneshot::channel();
         self.copy_requests.send(reply_to).await.ok()?;

@@ -1,10 +1,11 @@
 //! The log as Raft reads it: the retained entries, in memory.
 //!
-//! Entries are here before they are durable. Asynchronous writes need that: Raft must be able to read the entries of a `Ready` as
-//! soon as it continues, and acknowledges only those that were persisted. Compaction bounds the size.
+//! Entries are here before they are durable. Asynchronous writes need that: Raft must be able to read the
+//! entries of a `Ready` as soon as it continues, and acknowledges only those that were persisted. Compaction
+//! bounds the size.
 //!
-//! The retained entries begin after `compacted_index`. Those up to `snapshot_index` are the *tail*: the snapshot covers them,
-//! but they are kept for followers that are slightly behind.
+//! The retained entries begin after `compacted_index`. Those up to `snapshot_index` are the *tail*: the
+//! snapshot covers them, but they are kept for followers that are slightly behind.
 
 use std::collections::VecDeque;
 
@@ -25,8 +26,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// The log in memory.
 #[derive(Debug, Default)]
 pub struct Log {
-    // The term, vote and configuration that Raft reads at startup. This copy is not kept up to date, because Raft tracks them
-    // itself.
+    // The term, vote and configuration that Raft reads at startup. This copy is not kept up to date, because
+    // Raft tracks them itself.
     initial: RaftState,
     start: LogStart,
     // Raft's voters and learners as of the snapshot.
@@ -38,8 +39,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// Builds the log from the state recovered from disk. `conf_state` is the snapshot's configuration. The error is a
-    /// human-readable reason.
+    /// Builds the log from the state recovered from disk. `conf_state` is the snapshot's configuration. The
+    /// error is a human-readable reason.
     pub fn new(recovered: Recovered, conf_state: ConfState) -> Result<Log, String> {
         let Recovered { mut hard_state, log_start: start, entries, .. } = recovered;
         for (expected, entry) in (start.compacted_index + 1..).zip(&entries) {
@@ -52,7 +53,8 @@ impl Log {
         log.append(entries);
         let covered_entries = (start.snapshot_index - start.compacted_index) as usize;
         log.tail_bytes = log.entries.iter().take(covered_entries).map(memory_bytes).sum();
-        // The snapshot contains only committed log entries, even if the commit index that was written is lower.
+        // The snapshot contains only committed log entries, even if the commit index that was written is
+        // lower.
         hard_state.commit = hard_state.commit.max(start.snapshot_index);
         if hard_state.commit > log.last() {
             return Err(format!(
@@ -101,8 +103,8 @@ impl Log {
         self.entries.extend(entries);
     }
 
-    /// Whether node `id` is in the configuration of the latest snapshot. A node cannot start from a snapshot that does not
-    /// include it.
+    /// Whether node `id` is in the configuration of the latest snapshot. A node cannot start from a snapshot
+    /// that does not include it.
     pub fn snapshot_has_member(&self, id: NodeId) -> bool {
         let ConfState { voters, learners, voters_outgoing, .. } = &self.conf_state;
         [voters, learners, voters_outgoing].iter().any(|ids| ids.contains(&id))
@@ -114,8 +116,9 @@ impl Log {
         *self = Log { initial, start, conf_state, ..Log::default() };
     }
 
-    /// Compacts the log after a snapshot at `index` was saved. Keeps up to `max_tail_bytes` of the covered entries for followers
-    /// that are slightly behind. Returns where the log now begins, or `None` if a later snapshot already exists.
+    /// Compacts the log after a snapshot at `index` was saved. Keeps up to `max_tail_bytes` of the covered
+    /// entries for followers that are slightly behind. Returns where the log now begins, or `None` if a later
+    /// snapshot already exists.
     pub fn compact(&mut self, index: u64, conf_state: ConfState, max_tail_bytes: u64) -> Option<LogStart> {
         if index <= self.start.snapshot_index {
             return None;
@@ -256,7 +259,8 @@ mod tests {
     fn compaction_keeps_the_newest_entries_and_the_term_of_the_last_removed_entry() {
         let mut log = Log::default();
         log.append(entries(1..11, 1));
-        // Compact up to entry 8, keeping 250 bytes. Entries 7 and 8 fit into that tail, so entry 6 is the last to be removed.
+        // Compact up to entry 8, keeping 250 bytes. Entries 7 and 8 fit into that tail, so entry 6 is the
+        // last to be removed.
         let start = log.compact(8, ConfState::default(), 250).unwrap();
         assert_eq!(
             start,

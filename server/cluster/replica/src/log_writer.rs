@@ -30,8 +30,9 @@ pub enum Stored {
     Failed(Fatal),
 }
 
-/// Starts the log writer thread, which runs until the returned sender is dropped. It reports each completed write, or the first
-/// failure, to `reports`. The channel is unbounded, because the replica limits the number of pending batches.
+/// Starts the log writer thread, which runs until the returned sender is dropped. It reports each completed
+/// write, or the first failure, to `reports`. The channel is unbounded, because the replica limits the number
+/// of pending batches.
 pub fn start(
     mut store: impl LogStore + 'static,
     reports: UnboundedSender<Stored>,
@@ -56,7 +57,8 @@ fn write_batches(store: &mut impl LogStore, batches: &[WriteBatch]) -> Stored {
     if let Err(fatal) = store.write(batches) {
         return Stored::Failed(fatal);
     }
-    // A batch that only compacts the log has the number 0, so the last batch need not have the highest number.
+    // A batch that only compacts the log has the number 0, so the last batch need not have the highest
+    // number.
     let number = batches.iter().map(|batch| batch.number).fold(0, u64::max);
     let took = clock::monotonic().saturating_sub(began);
     Stored::Log { number, took, log_bytes: store.bytes() }

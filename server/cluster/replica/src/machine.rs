@@ -1,5 +1,5 @@
-//! The replicated state machine, which holds the limiter and the cluster's members. It applies log entries and returns their
-//! results.
+//! The replicated state machine, which holds the limiter and the cluster's members. It applies log entries
+//! and returns their results.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -46,8 +46,8 @@ pub struct Machine {
     term: u64,
 }
 
-/// Raft's `ConfState`: voters and learners. While the voters change, the configuration is *joint*: a decision needs a majority
-/// of both the new `voters` and the old `voters_outgoing`.
+/// Raft's `ConfState`: voters and learners. While the voters change, the configuration is *joint*: a decision
+/// needs a majority of both the new `voters` and the old `voters_outgoing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 struct Configuration {
     #[n(0)]
@@ -65,7 +65,8 @@ struct Configuration {
 /// The replicated state in the form in which it is written into a snapshot. `L` holds the encoded limiter.
 #[derive(Encode, Decode)]
 pub struct Image<L> {
-    /// The log version in effect when the snapshot was taken. A node that does not support this version stops.
+    /// The log version in effect when the snapshot was taken. A node that does not support this version
+    /// stops.
     #[n(0)]
     log_version: LogVersion,
     #[n(1)]
@@ -80,8 +81,8 @@ pub struct Image<L> {
     limiter: L,
     #[n(6)]
     wall_at_most: WallTime,
-    /// The history of vendor calls, errors and queue lengths. Omitted from the encoding while empty, which it always is under the
-    /// first log version.
+    /// The history of vendor calls, errors and queue lengths. Omitted from the encoding while empty, which it
+    /// always is under the first log version.
     #[cbor(n(7), default, skip_if = "History::is_empty")]
     history: History,
     #[cbor(n(8), default, skip_if = "Audit::is_empty")]
@@ -114,8 +115,8 @@ impl Machine {
         machine
     }
 
-    /// Applies a log entry. Appends the result of each command to `results`. If the entry registers members' data directories,
-    /// appends those results to `registered`.
+    /// Applies a log entry. Appends the result of each command to `results`. If the entry registers members'
+    /// data directories, appends those results to `registered`.
     pub fn apply(
         &mut self,
         (index, term): (u64, u64),
@@ -131,7 +132,8 @@ impl Machine {
         self.limiter.apply(entry.stamp, &entry.commands, results);
         self.audit_commands(entry, &results[first_new..]);
 
-        // Record no history under older log versions, whose nodes have none. All nodes must reach the same state.
+        // Record no history under older log versions, whose nodes have none. All nodes must reach the same
+        // state.
         if entry.log_version >= LogVersion::HISTORY {
             let now = self.limiter.now().cluster;
             self.history
@@ -156,7 +158,8 @@ impl Machine {
             let Some(command) = entry.commands.get(*position as usize) else { continue };
             let Some(Ok(outcome)) = results.get(*position as usize) else { continue };
             let Some(action) = Action::from_command(command) else { continue };
-            // A backup is restored in chunks. Audit only the last chunk, because only that chunk makes the restore take effect.
+            // A backup is restored in chunks. Audit only the last chunk, because only that chunk makes the
+            // restore take effect.
             if *outcome == CommandOutcome::Restoring(None) {
                 continue;
             }
@@ -172,11 +175,11 @@ impl Machine {
         self.term = term;
     }
 
-    /// Applies a membership change. `position` is the index and term of its entry, and `conf_state` is Raft's configuration
-    /// after the change.
+    /// Applies a membership change. `position` is the index and term of its entry, and `conf_state` is Raft's
+    /// configuration after the change.
     ///
-    /// A member that is being removed stays in the member list until Raft has left the joint configuration. Until then its vote
-    /// counts, so its address is needed.
+    /// A member that is being removed stays in the member list until Raft has left the joint configuration.
+    /// Until then its vote counts, so its address is needed.
     pub fn reconfigure(&mut self, position: (u64, u64), change: Option<Change>, conf_state: &ConfState) {
         (self.index, self.term) = position;
         self.configuration = Configuration::from(conf_state);
@@ -233,7 +236,8 @@ impl Machine {
         self.limiter.log_version()
     }
 
-    /// An upper bound on the wall time at which the last applied entry was proposed. See [`super::cluster_time`].
+    /// An upper bound on the wall time at which the last applied entry was proposed. See
+    /// [`super::cluster_time`].
     pub fn wall_at_most(&self) -> WallTime {
         self.wall_at_most
     }
@@ -289,10 +293,12 @@ impl Machine {
         ConfState::from(&self.configuration)
     }
 
-    /// Returns a checksum (digest) of the state. If two nodes have different digests at the same log index, they have diverged.
+    /// Returns a checksum (digest) of the state. If two nodes have different digests at the same log index,
+    /// they have diverged.
     ///
-    /// The digest covers the members, to detect founders that were configured with different member lists. It also covers the log
-    /// version. The first log version leaves the digest unchanged, for compatibility with Tollgate 0.1.0.
+    /// The digest covers the members, to detect founders that were configured with different member lists. It
+    /// also covers the log version. The first log version leaves the digest unchanged, for compatibility with
+    /// Tollgate 0.1.0.
     pub fn digest(&self) -> u64 {
         let upgrades = u64::from(self.log_version().0 - LogVersion::FIRST.0);
         // The rotation moves the small number of upgrades into the digest's top byte.
@@ -304,8 +310,8 @@ impl Machine {
         encode(&self.image(|| ()))
     }
 
-    /// Returns the whole state as an [`Image`], ready to be encoded. Calls `pause` every few tenths of a millisecond, so that the
-    /// caller can throttle the work.
+    /// Returns the whole state as an [`Image`], ready to be encoded. Calls `pause` every few tenths of a
+    /// millisecond, so that the caller can throttle the work.
     pub fn image(&self, pause: impl FnMut()) -> Image<ChunkedBuffer> {
         Image {
             log_version: self.log_version(),
@@ -377,7 +383,8 @@ impl Machine {
         }
     }
 
-    /// Records a member's data directory and its highest log version, unless the member is known to have another directory.
+    /// Records a member's data directory and its highest log version, unless the member is known to have
+    /// another directory.
     fn register(&mut self, registration: &Registration) -> Registered {
         let Registration { id, incarnation, log_version } = *registration;
         let Some(known) = self.members.by_id.get(&id) else { return Registered::NoMember(id) };
@@ -441,7 +448,8 @@ impl From<&Configuration> for ConfState {
     }
 }
 
-/// The FNV-1a hash (Fowler, Noll, Vo). It detects accidental differences between states, but is not cryptographic.
+/// The FNV-1a hash (Fowler, Noll, Vo). It detects accidental differences between states, but is not
+/// cryptographic.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

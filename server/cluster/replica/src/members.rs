@@ -1,5 +1,5 @@
-//! The members of the cluster, which are replicated alongside the limiter. A member's addresses are part of the configuration
-//! change that adds it.
+//! The members of the cluster, which are replicated alongside the limiter. A member's addresses are part of
+//! the configuration change that adds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,8 @@ use tollgate_limiter::{Founding, LogVersion};
 
 /// A random number that identifies a node's data directory, chosen when the directory is created.
 ///
-/// If a node returns with its old id but a different number, it has lost its disk, including entries that it acknowledged. The
-/// cluster rejects it.
+/// If a node returns with its old id but a different number, it has lost its disk, including entries that it
+/// acknowledged. The cluster rejects it.
 pub type Incarnation = u64;
 
 /// A node that is part of the cluster.
@@ -31,7 +31,8 @@ pub struct Member {
     /// The node's incarnation, known after the first contact with the node.
     #[n(4)]
     pub incarnation: Option<Incarnation>,
-    /// The highest log version that the node last announced. Recorded since [`LogVersion::MEMBER_VERSIONS_ARE_RECORDED`].
+    /// The highest log version that the node last announced. Recorded since
+    /// [`LogVersion::MEMBER_VERSIONS_ARE_RECORDED`].
     #[n(5)]
     pub log_version: Option<LogVersion>,
 }
@@ -57,8 +58,9 @@ impl Members {
         self.by_id.values().find(|member| incarnation.is_some() && member.incarnation == incarnation)
     }
 
-    /// Returns the member record of `newcomer`, if the cluster has admitted it. Both the address and the identity of the data
-    /// directory must match, because a copy of the directory at another address is a different node.
+    /// Returns the member record of `newcomer`, if the cluster has admitted it. Both the address and the
+    /// identity of the data directory must match, because a copy of the directory at another address is a
+    /// different node.
     pub fn admitted<'a>(&'a self, newcomer: &'a Member) -> Option<&'a Member> {
         self.at(&newcomer.peer_address)
             .find(|member| member.incarnation.is_some() && member.incarnation == newcomer.incarnation)

@@ -1,6 +1,8 @@
-//! The interface through which a replica reports events to monitoring. It never influences the replica's behaviour.
+//! The interface through which a replica reports events to monitoring. It never influences the replica's
+//! behaviour.
 //!
-//! Monitoring also receives [`Progress`] on every tick, and can request [`Figures`](crate::replica::Figures) at any time.
+//! Monitoring also receives [`Progress`] on every tick, and can request [`Figures`](crate::replica::Figures)
+//! at any time.
 
 use tollgate_limiter::{Label, Limiter, Nanos, ResourceName, apply::Totals};
 
@@ -10,8 +12,9 @@ use crate::{
     replica::{CallSubject, EndedVendorCall},
 };
 
-/// Receives events from a running replica. The driver calls it on the thread that grants permits, so it must be fast and must not
-/// block. `limiter` is the current state, in which the observer can look up the template of an instance.
+/// Receives events from a running replica. The driver calls it on the thread that grants permits, so it must
+/// be fast and must not block. `limiter` is the current state, in which the observer can look up the template
+/// of an instance.
 pub trait Observer: Send {
     /// Called when the replica replies to a call.
     fn on_reply(&mut self, result: &Result<Reply, ReplicaError>, about: &CallSubject, limiter: &Limiter);
@@ -60,7 +63,8 @@ pub enum Observation {
     },
     /// A log entry removed a resource, or a snapshot from the leader does not contain it.
     ResourceGone(ResourceName),
-    /// A limit counts a custom unit, such as LLM tokens, but several calls in a row stated no amount of that unit.
+    /// A limit counts a custom unit, such as LLM tokens, but several calls in a row stated no amount of that
+    /// unit.
     Uncounted(Box<tollgate_limiter::UncountedLimit>),
     /// A call has named an operation that its resource does not know.
     UnknownOperation {

@@ -1,4 +1,5 @@
-//! The driver's interface to the network. The transport implements it over gRPC, the simulator over a seeded queue.
+//! The driver's interface to the network. The transport implements it over gRPC, the simulator over a seeded
+//! queue.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -7,16 +8,18 @@ use tollgate_limiter::PermitId;
 
 use super::members::{Members, NodeId};
 
-/// Sends to the other nodes. Never blocks; a message that cannot be queued is dropped, and raft sends it again.
+/// Sends to the other nodes. Never blocks; a message that cannot be queued is dropped, and raft sends it
+/// again.
 pub trait Peers: Send + Sync {
     /// Sends a Raft message (never a snapshot) to `message.to`.
     fn send(&self, message: Message);
 
-    /// Sends a snapshot: `message` is the `MsgSnapshot` with empty data, `data` the file that holds it. The transport
-    /// reports the result as [`super::handle::PeerEvent::SnapshotSent`].
+    /// Sends a snapshot: `message` is the `MsgSnapshot` with empty data, `data` the file that holds it. The
+    /// transport reports the result as [`super::handle::PeerEvent::SnapshotSent`].
     fn send_snapshot(&self, message: Message, data: PathBuf);
 
-    /// Sends this node's status report to all peers. The transport adds a wall clock reading when it sends the report.
+    /// Sends this node's status report to all peers. The transport adds a wall clock reading when it sends
+    /// the report.
     fn beat(&self, digest_index: u64, digest: u64, disk_is_low: bool);
 
     /// Updates the member list: connects to new members, and disconnects from removed members.

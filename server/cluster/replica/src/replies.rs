@@ -1,8 +1,10 @@
-//! Replies to a batch of calls. They arrive as they are decided, in one buffer that one task polls: a task that makes a
-//! hundred calls is woken once, and no call needs a channel of its own. A single call is a batch of one.
+//! Replies to a batch of calls. They arrive as they are decided, in one buffer that one task polls: a task
+//! that makes a hundred calls is woken once, and no call needs a channel of its own. A single call is a batch
+//! of one.
 //!
-//! Every call ends in exactly one way: its caller either takes the reply or stops waiting. If the caller stops waiting, the call
-//! is cancelled through its [`CancellationHandler`], and any permit that was still granted is given back.
+//! Every call ends in exactly one way: its caller either takes the reply or stops waiting. If the caller
+//! stops waiting, the call is cancelled through its [`CancellationHandler`], and any permit that was still
+//! granted is given back.
 
 mod delivery;
 
@@ -39,14 +41,15 @@ pub trait CancellationHandler: Send + Sync {
     fn give_back(&self, permit: PermitId);
 }
 
-/// Where the reply to one call goes. If it is dropped without a reply, the caller receives [`ReplicaError::OutcomeUnknown`].
+/// Where the reply to one call goes. If it is dropped without a reply, the caller receives
+/// [`ReplicaError::OutcomeUnknown`].
 #[derive(Debug)]
 pub struct ReplySender {
     // `None` once the reply is sent.
     channel: Option<Arc<ReplyChannel>>,
     index: usize,
-    // The semaphore place that counts this call towards its token's limit on unanswered calls. It is held until the reply is
-    // sent.
+    // The semaphore place that counts this call towards its token's limit on unanswered calls. It is held
+    // until the reply is sent.
     token_place: Option<FairPlace>,
 }
 
@@ -56,8 +59,8 @@ pub struct ReplySenders {
     indexes: Range<usize>,
 }
 
-/// The replies to a batch of calls, each with the index of its call in the batch. Dropping them cancels the calls that are
-/// still open.
+/// The replies to a batch of calls, each with the index of its call in the batch. Dropping them cancels the
+/// calls that are still open.
 pub struct Replies {
     channel: Arc<ReplyChannel>,
 }
@@ -99,8 +102,8 @@ enum CallState {
 
 /// Creates the reply channel for a batch of calls, and returns its receiving and sending ends.
 ///
-/// The calls are numbered from `first_number` upwards. `notify_on_cancel` has one flag per call, which says whether to call
-/// [`CancellationHandler::cancel`] if the caller stops waiting.
+/// The calls are numbered from `first_number` upwards. `notify_on_cancel` has one flag per call, which says
+/// whether to call [`CancellationHandler::cancel`] if the caller stops waiting.
 pub fn replies(
     handler: Arc<dyn CancellationHandler>,
     first_number: CallNumber,
@@ -130,16 +133,16 @@ impl Iterator for ReplySenders {
 }
 
 impl ReplySender {
-    /// Attaches the semaphore place that counts this call towards the limit on unanswered calls. The place is freed when the
-    /// reply is sent.
+    /// Attaches the semaphore place that counts this call towards the limit on unanswered calls. The place is
+    /// freed when the reply is sent.
     #[must_use]
     pub fn with_token_place(mut self, token_place: FairPlace) -> ReplySender {
         self.token_place = Some(token_place);
         self
     }
 
-    /// Stops counting the call towards the limit on unanswered calls. Used for a call that may wait for a permit, because the
-    /// waiting queue has its own limits.
+    /// Stops counting the call towards the limit on unanswered calls. Used for a call that may wait for a
+    /// permit, because the waiting queue has its own limits.
     pub fn release_token_place(&mut self) {
         self.token_place = None;
     }
@@ -169,7 +172,8 @@ impl Drop for ReplySender {
 }
 
 impl Replies {
-    /// Returns the replies for a batch of `count` calls that was rejected as a whole. Each reply is the error `refusal`.
+    /// Returns the replies for a batch of `count` calls that was rejected as a whole. Each reply is the error
+    /// `refusal`.
     pub fn refused(count: usize, refusal: &ReplicaError) -> Replies {
         let notify_on_cancel = std::iter::repeat_n(false, count);
         let (replies, senders) = replies(Arc::new(NoopHandler), 0, notify_on_cancel);
@@ -195,13 +199,14 @@ impl Replies {
         Canceller { channel: self.channel.clone(), index }
     }
 
-    /// Cancels the call at `index`. Returns whether it was open, was being retried, or had a reply that was not taken yet.
+    /// Cancels the call at `index`. Returns whether it was open, was being retried, or had a reply that was
+    /// not taken yet.
     pub fn cancel(&self, index: usize) -> bool {
         self.channel.cancel(index)
     }
 
-    /// Records that the task with the handle `retry` is retrying the call at `index`, after a first reply. Cancelling the call
-    /// then aborts that task.
+    /// Records that the task with the handle `retry` is retrying the call at `index`, after a first reply.
+    /// Cancelling the call then aborts that task.
     pub fn mark_retrying(&self, index: usize, retry: AbortHandle) {
         self.channel.state.lock().calls[index] = CallState::Retrying(retry);
     }
@@ -233,7 +238,8 @@ impl Drop for Replies {
         let replies = std::mem::take(&mut state.replies);
         drop(state);
 
-        // Cancel the unanswered calls. Skip calls that another task is retrying, because they end when that task ends.
+        // Cancel the unanswered calls. Skip calls that another task is retrying, because they end when that
+        // task ends.
         for (number, call) in (self.channel.first_number..).zip(calls) {
             if let CallState::Open { notify_on_cancel: true } = call {
                 self.channel.handler.cancel(number);
@@ -253,8 +259,8 @@ impl Canceller {
 }
 
 impl ReplyChannel {
-    /// Stores the reply and wakes the caller. Returns `None` on success, or the undelivered reply if the caller has stopped
-    /// waiting.
+    /// Stores the reply and wakes the caller. Returns `None` on success, or the undelivered reply if the
+    /// caller has stopped waiting.
     fn complete(&self, index: usize, result: ReplyResult) -> Option<ReplyResult> {
         let mut state = self.state.lock();
         let was_open = state.end_if_open(index);
@@ -275,7 +281,8 @@ impl ReplyChannel {
         None
     }
 
-    /// Returns whether there was anything to cancel: an open call, a retry, or a reply that the caller has not taken.
+    /// Returns whether there was anything to cancel: an open call, a retry, or a reply that the caller has
+    /// not taken.
     fn cancel(&self, index: usize) -> bool {
         let mut state = self.state.lock();
         let Some(call) = state.calls.get_mut(index) else { return false };
@@ -288,7 +295,8 @@ impl ReplyChannel {
         let was_open = state.end_if_open(index);
         let untaken_position = state.replies.iter().position(|(other, _)| *other == index);
         let untaken = untaken_position.map(|position| state.replies.swap_remove(position));
-        // Wake the receiver, because this may have been the last unanswered call, and then the stream of replies ends.
+        // Wake the receiver, because this may have been the last unanswered call, and then the stream of
+        // replies ends.
         let waker = state.waker.take();
         drop(state);
         if notify_on_cancel {

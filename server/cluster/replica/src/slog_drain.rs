@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record};
 
-/// A logger for the raft crate. Its info messages (about every election) become debug messages; its warnings stay warnings.
+/// A logger for the raft crate. Its info messages (about every election) become debug messages; its warnings
+/// stay warnings.
 pub fn logger() -> Logger {
     Logger::root(Tracing.ignore_res(), slog::o!())
 }
@@ -16,7 +17,8 @@ impl Drain for Tracing {
     type Err = slog::Never;
 
     fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), slog::Never> {
-        // `slog` does not check the level itself, and in test builds Raft logs every message with all its entries.
+        // `slog` does not check the level itself, and in test builds Raft logs every message with all its
+        // entries.
         if !self.is_enabled(record.level()) {
             return Ok(());
         }

@@ -1,7 +1,8 @@
 //! Batches wake-ups between threads, so that a receiver is woken once for many items.
 //!
-//! Waking another thread takes a system call on each side, which costs more than deciding a permit. A thread that serves
-//! connections runs one task for each call. If each of them woke the replica, the replica would handle one call at a time.
+//! Waking another thread takes a system call on each side, which costs more than deciding a permit. A thread
+//! that serves connections runs one task for each call. If each of them woke the replica, the replica would
+//! handle one call at a time.
 
 use std::{
     future::poll_fn,
@@ -12,8 +13,8 @@ use std::{
 
 use tokio::runtime::Handle;
 
-/// Awaits `receive`, but delays the wake-up until the sending thread has run its other ready tasks. The receiver then finds the
-/// items from all those tasks at once.
+/// Awaits `receive`, but delays the wake-up until the sending thread has run its other ready tasks. The
+/// receiver then finds the items from all those tasks at once.
 pub async fn batched<F: Future>(receive: F) -> F::Output {
     let mut receive = pin!(receive);
     poll_fn(|context| {
@@ -23,12 +24,14 @@ pub async fn batched<F: Future>(receive: F) -> F::Output {
     .await
 }
 
-/// A waker that defers the wake-up by spawning a task on the sender's runtime. Outside a runtime, it wakes the receiver at once.
+/// A waker that defers the wake-up by spawning a task on the sender's runtime. Outside a runtime, it wakes
+/// the receiver at once.
 struct AfterReadyTasks(Waker);
 
 impl Wake for AfterReadyTasks {
     fn wake(self: Arc<Self>) {
-        // Wake on drop, so that the receiver is also woken if the runtime shuts down without running the task.
+        // Wake on drop, so that the receiver is also woken if the runtime shuts down without running the
+        // task.
         let wake = WakeOnDrop(self.0.clone());
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move { drop(wake) });

@@ -1,10 +1,10 @@
 //! Polls a cluster's alerts, and posts their beginnings and ends to a webhook.
 //!
-//! [`Notifier::run`] drives three loops: `poll` turns changes of the alerts into events, `deliver` posts the events, and
-//! `send_heartbeats` signals to an external monitor that both work.
+//! [`Notifier::run`] drives three loops: `poll` turns changes of the alerts into events, `deliver` posts the
+//! events, and `send_heartbeats` signals to an external monitor that both work.
 //!
-//! A post can fail in two ways. If the webhook is down or busy, all messages wait. If it *refuses* a message with a client
-//! error, it will probably do so again, so new events go ahead of that message.
+//! A post can fail in two ways. If the webhook is down or busy, all messages wait. If it *refuses* a message
+//! with a client error, it will probably do so again, so new events go ahead of that message.
 
 mod outbox;
 mod webhook;
@@ -32,7 +32,8 @@ use self::{
 const POLL_EVERY: Duration = Duration::from_secs(5);
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(60);
 
-/// The pause between messages, and the longest pause after a failure. Chats accept about one message a second.
+/// The pause between messages, and the longest pause after a failure. Chats accept about one message a
+/// second.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -40,11 +41,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, clap::Args)]
 #[group(id = "alerts")]
 pub struct Flags {
-    /// A file with the URL of a webhook, such as Slack's. It gets a message when a quota runs out or calls fail, and when that ends.
+    /// A file with the URL of a webhook, such as Slack's. It gets a message when a quota runs out or calls
+    /// fail, and when that ends.
     #[arg(long, env = "TOLLGATE_ALERT_URL_FILE", value_name = "FILE")]
     alert_url_file: Option<PathBuf>,
 
-    /// A file with a URL that gets a GET every minute while alerts work, so that another service notices their silence.
+    /// A file with a URL that gets a GET every minute while alerts work, so that another service notices
+    /// their silence.
     #[arg(long, env = "TOLLGATE_HEARTBEAT_URL_FILE", value_name = "FILE", requires = "alert_url_file")]
     heartbeat_url_file: Option<PathBuf>,
 }
@@ -90,8 +93,8 @@ impl Notifier {
         Ok(Some(Notifier { webhook, heartbeat, open_marker: None, state: Mutex::default() }))
     }
 
-    /// Records in `directory` whether an alert is open, so that the next start sends the notice `restarted` only in that case.
-    /// Without a directory, every start sends the notice.
+    /// Records in `directory` whether an alert is open, so that the next start sends the notice `restarted`
+    /// only in that case. Without a directory, every start sends the notice.
     pub fn with_data_dir(self, directory: &Path) -> Notifier {
         Notifier { open_marker: Some(directory.join("alerts-open")), ..self }
     }
@@ -120,7 +123,8 @@ impl Notifier {
         }
     }
 
-    /// Reads the alerts periodically, and queues an event when an alert begins or ends. An unreadable cluster is an alert too.
+    /// Reads the alerts periodically, and queues an event when an alert begins or ends. An unreadable cluster
+    /// is an alert too.
     async fn poll(&self, client: Client) -> Infallible {
         let may_have_open_alerts = self.open_marker.as_deref().is_none_or(Path::exists);
         let mut tracker = if may_have_open_alerts { Tracker::after_restart() } else { Tracker::default() };
@@ -157,8 +161,8 @@ impl Notifier {
         }
     }
 
-    /// Posts the queued events, with exponential backoff after failures. New events go before messages that the webhook has
-    /// refused.
+    /// Posts the queued events, with exponential backoff after failures. New events go before messages that
+    /// the webhook has refused.
     async fn deliver(&self) -> Infallible {
         let mut delivery =
             Delivery { outbox: Outbox::default(), backoff: PAUSE_MIN, retry_refused_at: Instant::now() };
@@ -184,7 +188,8 @@ impl Notifier {
         let Some(marker) = &self.open_marker else { return };
         let state = self.state.lock();
         if state.is_all_clear && state.unsent.is_empty() && outbox.is_empty() {
-            // The file is usually absent. After any other error, the next start merely sends a needless notice.
+            // The file is usually absent. After any other error, the next start merely sends a needless
+            // notice.
             let _ = fs::remove_file(marker);
         }
     }
@@ -206,7 +211,8 @@ impl Notifier {
             return PAUSE_MIN;
         };
 
-        // Mark delivery as failing, unless this message was refused before. The webhook may still accept other messages.
+        // Mark delivery as failing, unless this message was refused before. The webhook may still accept
+        // other messages.
         self.state.lock().is_delivery_failing |= !message.was_refused;
         delivery.backoff = (delivery.backoff * 2).min(PAUSE_MAX);
         let retry_in = delivery.backoff.max(error.retry_after);
@@ -224,7 +230,8 @@ impl Notifier {
         }
     }
 
-    /// Requests the heartbeat URL while both polling and delivery work, so that an external monitor notices when either stops.
+    /// Requests the heartbeat URL while both polling and delivery work, so that an external monitor notices
+    /// when either stops.
     async fn send_heartbeats(&self) -> Infallible {
         sleep(POLL_EVERY).await;
         loop {
@@ -258,7 +265,8 @@ pub async fn read(client: &Client) -> Result<Vec<Alert>, Error> {
     match client.cluster().get().await {
         Ok(view) => found.extend(alerts::cluster_alerts(&view)),
         Err(error) if error.is_temporary() => return Err(error),
-        // Do without the nodes' alerts. An access token that covers only some resources may not read the cluster's status.
+        // Do without the nodes' alerts. An access token that covers only some resources may not read the
+        // cluster's status.
         Err(_) => {}
     }
     alerts::sort(&mut found);

@@ -1,5 +1,5 @@
-//! Queues alert events for the webhook. Messages that the webhook refuses (4xx) go to a separate queue, so that they do not
-//! block later messages.
+//! Queues alert events for the webhook. Messages that the webhook refuses (4xx) go to a separate queue, so
+//! that they do not block later messages.
 
 use std::{collections::VecDeque, time::SystemTime};
 
@@ -11,7 +11,8 @@ const EVENTS_MAX: usize = 1_000;
 #[derive(Default)]
 pub struct Outbox {
     unsent: Vec<Event>,
-    /// The refused messages. They are retried, because the cause may be a wrong URL that a person will correct.
+    /// The refused messages. They are retried, because the cause may be a wrong URL that a person will
+    /// correct.
     refused: VecDeque<Vec<Event>>,
 }
 
@@ -38,8 +39,8 @@ impl Outbox {
         }
         let count = format.count_events_that_fit(&self.unsent, now);
         let events: Vec<_> = self.unsent.drain(..count).collect();
-        // Drop refused events that these events make obsolete. Otherwise a retry could deliver an alert's beginning after its
-        // end.
+        // Drop refused events that these events make obsolete. Otherwise a retry could deliver an alert's
+        // beginning after its end.
         for refused in &mut self.refused {
             refused.retain(|event| !is_outdated(event, &events));
         }

@@ -139,7 +139,8 @@ fn requested_pause(response_headers: &HeaderMap, format: Format) -> Duration {
     pause.unwrap_or(Duration::ZERO).min(pause_max)
 }
 
-/// Chooses the chat service's message format from the URL's path. The host is ignored, because it may be a relay.
+/// Chooses the chat service's message format from the URL's path. The host is ignored, because it may be a
+/// relay.
 fn format_of(path: &str) -> Format {
     let segments: Vec<_> = path.trim_matches('/').split('/').collect();
     match segments[..] {
@@ -160,7 +161,8 @@ fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
     Some(wait.min(RETRY_AFTER_MAX))
 }
 
-/// Shortens an error's body to one line, and redacts the secret URL, which the body may quote: `Cannot POST /hooks/secret`.
+/// Shortens an error's body to one line, and redacts the secret URL, which the body may quote:
+/// `Cannot POST /hooks/secret`.
 fn redacted_excerpt(body: &str, url: &Uri) -> String {
     let mut line = body.split_whitespace().collect::<Vec<_>>().join(" ");
     for part in url.to_string().split(['/', '?', '&', '=', ':', '@']) {
@@ -171,7 +173,8 @@ fn redacted_excerpt(body: &str, url: &Uri) -> String {
     text::plain_text(&line, EXCERPT_BYTES_MAX)
 }
 
-/// Takes the URL out of a file that may have comments, a variable's name and quotes, as in `export URL="https://…"`.
+/// Takes the URL out of a file that may have comments, a variable's name and quotes, as in
+/// `export URL="https://…"`.
 fn url_in(text: &str) -> Result<String, &'static str> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (Some(line), None) = (lines.next(), lines.next()) else { return Err(INVALID_URL_FILE) };

@@ -40,13 +40,13 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 4)]
     connections: usize,
 
-    /// Closed loop: the number of concurrent calls across all connections, or of messages for batch and stream [default: 256
-    /// calls, 32 messages, 64 waiting requests, 1 worker for prefetch].
+    /// Closed loop: the number of concurrent calls across all connections, or of messages for batch and
+    /// stream [default: 256 calls, 32 messages, 64 waiting requests, 1 worker for prefetch].
     #[arg(long, value_name = "N")]
     in_flight: Option<usize>,
 
-    /// Open loop: start this many operations per second, without waiting for responses. Latency counts from each scheduled start.
-    /// For batch, this is the number of permits, and a whole batch starts at once.
+    /// Open loop: start this many operations per second, without waiting for responses. Latency counts from
+    /// each scheduled start. For batch, this is the number of permits, and a whole batch starts at once.
     #[arg(long, value_name = "PER SECOND")]
     rate: Option<f64>,
 
@@ -70,7 +70,8 @@ pub struct Args {
     #[arg(long, value_name = "N")]
     renewals: Option<u32>,
 
-    /// Calls per message, for batch and stream [default: 100]. With lease, this option sends the calls over streams.
+    /// Calls per message, for batch and stream [default: 100]. With lease, this option sends the calls over
+    /// streams.
     #[arg(long, value_name = "N")]
     per_message: Option<usize>,
 
@@ -90,8 +91,8 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     warm_up: Duration,
 
-    /// Compare with a baseline: a bare tonic server on this machine that returns the same bytes for the same messages. The two
-    /// take turns, one second each.
+    /// Compare with a baseline: a bare tonic server on this machine that returns the same bytes for the same
+    /// messages. The two take turns, one second each.
     #[arg(long)]
     floor: bool,
 }
@@ -145,7 +146,8 @@ impl Args {
         check_range("--resources", self.resources, 1, RESOURCES_MAX)?;
         check_range("--per-message", self.per_message.unwrap_or(1), 1, PER_MESSAGE_MAX)?;
         check_range("--slots", self.slots.unwrap_or(1), 1, SLOTS_AMPLE)?;
-        // A resource needs 1 to `LIMITS_MAX` limits in total, and its concurrency limit counts as one of them.
+        // A resource needs 1 to `LIMITS_MAX` limits in total, and its concurrency limit counts as one of
+        // them.
         let concurrency_limits = usize::from(self.has_slots());
         check_range("--limits", self.rate_limits(), 1 - concurrency_limits, LIMITS_MAX - concurrency_limits)?;
         if self.duration.is_zero() {
@@ -180,7 +182,8 @@ impl Args {
         Ok(())
     }
 
-    /// Checks the flags that compare several targets with each other, or with the baseline server (`--floor`).
+    /// Checks the flags that compare several targets with each other, or with the baseline server
+    /// (`--floor`).
     fn check_comparison(&self) -> Result<(), Error> {
         let is_repeated = |target: &Target| self.target.iter().filter(|other| *other == target).count() > 1;
         if let Some(target) = self.target.iter().find(|target| is_repeated(target)) {
@@ -217,7 +220,8 @@ impl Args {
     }
 
     fn closed_loop(&self) -> Result<LoadModel, Error> {
-        // Each connection needs a call in flight. Prefetch is exempt, because its client opens its own connections.
+        // Each connection needs a call in flight. Prefetch is exempt, because its client opens its own
+        // connections.
         let min = if self.mode == Mode::Prefetch { 1 } else { self.connections };
         let in_flight = self.in_flight.unwrap_or_else(|| self.default_in_flight().max(min));
         check_range("--in-flight", in_flight, min, IN_FLIGHT_MAX)?;

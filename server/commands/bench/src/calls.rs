@@ -1,4 +1,5 @@
-//! Performs one benchmark operation with unary gRPC calls. Failures are returned as strings, which the report counts by text.
+//! Performs one benchmark operation with unary gRPC calls. Failures are returned as strings, which the report
+//! counts by text.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Finds the local process that listens on an address, and reads its CPU time from `/proc`. The figure is optional: it is
-//! left out on systems without `/proc`, and for processes of other users.
+//! Finds the local process that listens on an address, and reads its CPU time from `/proc`. The figure is
+//! optional: it is left out on systems without `/proc`, and for processes of other users.
 
 use std::{
     fs,
@@ -38,7 +38,8 @@ fn is_of_this_machine(ip: IpAddr) -> bool {
     ip.is_loopback() || std::net::UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// Sums the ticks in user and kernel mode. The process name before them may contain any character, including parentheses.
+/// Sums the ticks in user and kernel mode. The process name before them may contain any character, including
+/// parentheses.
 fn used_ticks(stat: &str) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(')')?;
     // Skip to `utime` and `stime`, which are fields 14 and 15 of `/proc/PID/stat`. The name is field 2.

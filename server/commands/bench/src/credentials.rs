@@ -79,7 +79,8 @@ impl Interceptor for Bearer {
             request.metadata_mut().insert("authorization", header.clone());
         }
         if self.is_traced {
-            // Build a W3C `traceparent` header. `| 1` avoids the invalid id 0, and the final `01` marks the trace as sampled.
+            // Build a W3C `traceparent` header. `| 1` avoids the invalid id 0, and the final `01` marks the
+            // trace as sampled.
             let trace = rand::random::<u128>() | 1;
             let parent = rand::random::<u64>() | 1;
             let header = format!("00-{trace:032x}-{parent:016x}-01");

@@ -1,5 +1,6 @@
-//! The floor is a baseline that measures the cost of gRPC alone. It is a bare tonic server in a separate process, on the same
-//! kind of runtime as a node. It decodes each request, and returns a response that was recorded from the cluster.
+//! The floor is a baseline that measures the cost of gRPC alone. It is a bare tonic server in a separate
+//! process, on the same kind of runtime as a node. It decodes each request, and returns a response that was
+//! recorded from the cluster.
 
 use std::{
     io::{self, Read},
@@ -37,7 +38,8 @@ pub struct RecordedResponses {
 }
 
 impl RecordedResponses {
-    /// Encodes the responses for the floor's process. The stream message serves only as a container, so its ids are unused.
+    /// Encodes the responses for the floor's process. The stream message serves only as a container, so its
+    /// ids are unused.
     fn encode(self) -> Vec<u8> {
         let answers =
             [Answer::Acquired(self.acquired), Answer::Renewed(self.renewed), Answer::Released(self.released)];
@@ -94,9 +96,11 @@ impl FloorProcess {
     }
 }
 
-/// Runs the floor: reads the answers from standard input, prints its address, and serves until the input ends.
+/// Runs the floor: reads the answers from standard input, prints its address, and serves until the input
+/// ends.
 ///
-/// The input is a big-endian `u32` length and a `StreamPermitsResponse` with the answers. `scripts/h2load.py` writes it too.
+/// The input is a big-endian `u32` length and a `StreamPermitsResponse` with the answers. `scripts/h2load.py`
+/// writes it too.
 ///
 /// # Errors
 ///

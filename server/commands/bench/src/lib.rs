@@ -1,15 +1,17 @@
 //! A load generator for a cluster: `tollgate bench`.
 //!
-//! The speed of a shared machine can vary threefold between minutes, so the benchmark reports ratios. It compares the cluster
-//! with a *floor*: a bare tonic server that returns the same bytes for the same messages. Each server under test is a *side*.
-//! The sides take turns under the same load, for one *slice* of a second each, and adjacent slices are compared.
+//! The speed of a shared machine can vary threefold between minutes, so the benchmark reports ratios. It
+//! compares the cluster with a *floor*: a bare tonic server that returns the same bytes for the same
+//! messages. Each server under test is a *side*. The sides take turns under the same load, for one *slice* of
+//! a second each, and adjacent slices are compared.
 //!
-//! A *closed loop* measures throughput: a fixed number of calls is in flight, and each response starts the next call. An *open
-//! loop* measures latency: calls start at a fixed rate, and latency counts from the scheduled start. A server that stalls thus
-//! cannot hide the calls that it has delayed (coordinated omission; Gil Tene, "How NOT to Measure Latency").
+//! A *closed loop* measures throughput: a fixed number of calls is in flight, and each response starts the
+//! next call. An *open loop* measures latency: calls start at a fixed rate, and latency counts from the
+//! scheduled start. A server that stalls thus cannot hide the calls that it has delayed (coordinated
+//! omission; Gil Tene, "How NOT to Measure Latency").
 //!
-//! The generator uses one thread, to leave CPU time for the nodes. Start several generators if one does not saturate the
-//! cluster. It creates its own resources, and deletes them even if it is interrupted.
+//! The generator uses one thread, to leave CPU time for the nodes. Start several generators if one does not
+//! saturate the cluster. It creates its own resources, and deletes them even if it is interrupted.
 
 mod args;
 mod calls;

@@ -9,8 +9,9 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::tally::{Outcome, Tally};
 
-/// The shortest sleep of the pacing thread. Operations that fall due within one sleep start together. A thread is used because
-/// the runtime's timer is precise only to a millisecond, which would be most of the latency.
+/// The shortest sleep of the pacing thread. Operations that fall due within one sleep start together. A
+/// thread is used because the runtime's timer is precise only to a millisecond, which would be most of the
+/// latency.
 const SLEEP_MIN: Duration = Duration::from_micros(250);
 
 /// The maximum numbers of calls and of operations in flight. Further calls are not sent, and count as errors.
@@ -22,8 +23,8 @@ pub fn in_flight_max(operations_per_call: usize) -> usize {
     CALLS_IN_FLIGHT_MAX.min(OPERATIONS_IN_FLIGHT_MAX / operations_per_call.max(1))
 }
 
-/// The moments at which operations are due, from now until `end`, `rate` in a second. The stream yields each moment when it
-/// arrives.
+/// The moments at which operations are due, from now until `end`, `rate` in a second. The stream yields each
+/// moment when it arrives.
 pub fn due(rate: f64, end: Instant) -> impl Stream<Item = Instant> {
     let (sender, receiver) = mpsc::unbounded_channel();
     let began = Instant::now();

@@ -98,7 +98,8 @@ pub enum LoadModel {
         /// The calls in flight on all connections. For streams and batches, the messages.
         in_flight: usize,
     },
-    /// This many operations start each second, regardless of the outcome of earlier ones. Those of a batch start together.
+    /// This many operations start each second, regardless of the outcome of earlier ones. Those of a batch
+    /// start together.
     Open {
         /// Operations per second.
         rate: f64,
@@ -114,7 +115,8 @@ pub enum Target {
     Follower,
     /// All nodes, with the connections spread evenly.
     All,
-    /// The leader without TLS or a token, to measure their cost. Its port must accept both kinds of connection.
+    /// The leader without TLS or a token, to measure their cost. Its port must accept both kinds of
+    /// connection.
     Plain,
     /// The leader with every request traced, to measure the cost of tracing. The nodes must have a collector.
     Traced,

@@ -1,7 +1,7 @@
 //! Measures how fast the Rust client hands out prefetched permits.
 //!
-//! Taking a permit is faster than reading the clock, so a worker times [`STRIDE`] permits together and records their mean
-//! latency. A request for more permits shows as a slower stride.
+//! Taking a permit is faster than reading the clock, so a worker times [`STRIDE`] permits together and
+//! records their mean latency. A request for more permits shows as a slower stride.
 
 use std::sync::Arc;
 

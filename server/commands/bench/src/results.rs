@@ -1,5 +1,5 @@
-//! Accumulates the throughput and CPU time of each server under test (a side) over its turns under load (slices). The report
-//! then compares the sides with each other, and with the baseline server (the floor).
+//! Accumulates the throughput and CPU time of each server under test (a side) over its turns under load
+//! (slices). The report then compares the sides with each other, and with the baseline server (the floor).
 
 use std::time::Duration;
 
@@ -84,7 +84,8 @@ impl<'a> SideResults<'a> {
     }
 }
 
-/// Compares each target with the floor and with the first target. `all_results` has the targets, and then any floor.
+/// Compares each target with the floor and with the first target. `all_results` has the targets, and then any
+/// floor.
 pub fn build_report(plan: Plan, all_results: Vec<SideResults>, leader_changed: bool) -> Report {
     let target_count = plan.targets.len();
     let floor = all_results.get(target_count).map(|floor| floor.rates.clone());

@@ -29,8 +29,8 @@ use crate::{
 /// Requests in one batch, at most.
 const BATCH_MAX: usize = 1_000;
 
-/// Runs the benchmark. `floor_command` runs [`crate::serve_until_parent_ends`], and is started only if the plan has a
-/// floor.
+/// Runs the benchmark. `floor_command` runs [`crate::serve_until_parent_ends`], and is started only if the
+/// plan has a floor.
 ///
 /// # Errors
 ///

@@ -13,7 +13,8 @@ use crate::{
     plan::Target,
 };
 
-/// The HTTP/2 window that nodes and the Rust client use. With a smaller one, h2 mistakes many small messages for a flood.
+/// The HTTP/2 window that nodes and the Rust client use. With a smaller one, h2 mistakes many small messages
+/// for a flood.
 pub const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 /// A server under test, with its own connections.
@@ -53,7 +54,8 @@ impl Side {
         bearer.is_traced = target == Target::Traced;
         let connections = connect(round_robin, &credentials, &bearer).await?;
         let addresses = members.iter().map(|member| member.client_address.clone()).collect();
-        // Measure the CPU time of all nodes, because replication also loads those that the side does not connect to.
+        // Measure the CPU time of all nodes, because replication also loads those that the side does not
+        // connect to.
         let processes = local_processes(cluster).await;
         Ok(Side { name: target.name(), connections, addresses, processes, credentials })
     }

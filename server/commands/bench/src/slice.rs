@@ -20,8 +20,8 @@ use crate::{
     tally::Tally,
 };
 
-/// How long to wait for responses after a slice, in addition to a request's own maximum wait. It is longer than a node
-/// takes for any call that does not queue.
+/// How long to wait for responses after a slice, in addition to a request's own maximum wait. It is longer
+/// than a node takes for any call that does not queue.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Loads a side for `length`, and waits for all responses.
@@ -65,7 +65,8 @@ fn max_queue_wait(workload: &Workload) -> Duration {
     if matches!(workload, Workload::Unary(UnaryOperation::Wait)) { WAIT_MAX } else { Duration::ZERO }
 }
 
-/// Runs a closed loop: each of `in_flight` tasks starts its next operation when its previous operation has finished.
+/// Runs a closed loop: each of `in_flight` tasks starts its next operation when its previous operation has
+/// finished.
 async fn run_closed_loop(
     operation: UnaryOperation,
     in_flight: usize,

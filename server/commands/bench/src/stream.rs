@@ -1,8 +1,8 @@
 //! Operations over two-way streams, one stream on each connection.
 //!
-//! A fixed number of operations is in flight. Each is a cycle of calls: an acquire, and for leases also renewals and a release.
-//! Follow-up calls are buffered until they fill a message, so the size of messages does not depend on how the node groups its
-//! responses.
+//! A fixed number of operations is in flight. Each is a cycle of calls: an acquire, and for leases also
+//! renewals and a release. Follow-up calls are buffered until they fill a message, so the size of messages
+//! does not depend on how the node groups its responses.
 
 use std::ops::ControlFlow;
 
@@ -20,7 +20,8 @@ use crate::{
     tally::{Outcome, Tally},
 };
 
-/// Loads one connection until `end`, with `messages` messages in flight. Returns when all calls have their responses.
+/// Loads one connection until `end`, with `messages` messages in flight. Returns when all calls have their
+/// responses.
 pub async fn load(
     stream: Stream,
     messages: usize,
@@ -105,7 +106,8 @@ impl StreamDriver<'_> {
         self.send(now);
     }
 
-    /// Applies a response to its operation. Continues with the next call, or breaks if the operation is complete.
+    /// Applies a response to its operation. Continues with the next call, or breaks if the operation is
+    /// complete.
     fn advance(&mut self, id: usize, answer: Option<Answer>) -> Result<ControlFlow<(), Call>, String> {
         match (self.stream.operation, answer) {
             (StreamOperation::Acquire, Some(Answer::Acquired(response))) => {

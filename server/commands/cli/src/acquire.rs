@@ -23,12 +23,13 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     operation: Option<String>,
 
-    /// The endpoint or model to call, such as "GET /contacts/*". Without an operation, a refusal by the vendor delays only calls
-    /// to this endpoint.
+    /// The endpoint or model to call, such as "GET /contacts/*". Without an operation, a refusal by the
+    /// vendor delays only calls to this endpoint.
     #[arg(long, value_name = "NAME")]
     endpoint: Option<String>,
 
-    /// The path and query of the call, such as /crm/v3/objects/contacts/search. The preset's route then sets the operation, cost and subject.
+    /// The path and query of the call, such as /crm/v3/objects/contacts/search. The preset's route then sets
+    /// the operation, cost and subject.
     #[arg(long)]
     path: Option<String>,
 
@@ -72,15 +73,18 @@ pub struct Args {
     #[arg(long = "or", value_name = "RESOURCE[:OPERATION]", value_parser = parse_alternative)]
     others: Vec<Alternative>,
 
-    /// An idempotency key: for 10 minutes, the same id and request return the same permit [default: a new id].
+    /// An idempotency key: for 10 minutes, the same id and request return the same permit [default: a new
+    /// id].
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
 
-    /// For a retry: the --call-id of earlier tries that were released with --unanswered. The request waits while two of them hold slots.
+    /// For a retry: the --call-id of earlier tries that were released with --unanswered. The request waits
+    /// while two of them hold slots.
     #[arg(long, value_name = "ID")]
     call_id: Option<String>,
 
-    /// A command to run once the permit is granted. Tollgate renews the lease while it runs, and then releases the permit.
+    /// A command to run once the permit is granted. Tollgate renews the lease while it runs, and then
+    /// releases the permit.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -125,9 +129,11 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
 }
 
 impl Args {
-    /// Returns a warning if no limit counts the permit. The user may have misspelt or forgotten the operation.
+    /// Returns a warning if no limit counts the permit. The user may have misspelt or forgotten the
+    /// operation.
     fn warning_if_uncounted(&self, permit: &Permit) -> Option<String> {
-        // A replayed grant, which answers a repeated request id, lists no limits even if some have counted it.
+        // A replayed grant, which answers a repeated request id, lists no limits even if some have counted
+        // it.
         if permit.replayed() || !permit.usage().is_empty() {
             return None;
         }

@@ -1,4 +1,5 @@
-//! The administrator's token that `up` creates in its data directory, and how other commands of the same user find it.
+//! The administrator's token that `up` creates in its data directory, and how other commands of the same user
+//! find it.
 
 use std::{
     fs::{self, File},

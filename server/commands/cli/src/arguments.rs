@@ -1,5 +1,5 @@
-//! Parses the command line. Adds tips to two errors: where to find a subcommand that belongs to another group, and how to write
-//! a number.
+//! Parses the command line. Adds tips to two errors: where to find a subcommand that belongs to another
+//! group, and how to write a number.
 
 use std::{error::Error as _, ffi::OsString, num::ParseIntError};
 
@@ -15,8 +15,8 @@ use crate::Output;
 ///
 /// # Errors
 ///
-/// Returns clap's error with added tips. For example, `tollgate list` suggests `tollgate resource list`, which clap alone does
-/// not.
+/// Returns clap's error with added tips. For example, `tollgate list` suggests `tollgate resource list`,
+/// which clap alone does not.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     let arguments: Vec<_> = arguments.into_iter().collect();
     let wants_brief_help = arguments.get(1).is_none_or(|first| first == "-h");
@@ -61,7 +61,8 @@ pub fn message(error: &Error) -> String {
     lines.join(" ")
 }
 
-/// Returns the full command line of each subcommand with this name, such as `tollgate resource list` for `list`.
+/// Returns the full command line of each subcommand with this name, such as `tollgate resource list` for
+/// `list`.
 fn full_commands(program: &Command, name: &str) -> Vec<String> {
     let groups = program.get_subcommands().filter(|group| group.find_subcommand(name).is_some());
     groups.map(|group| format!("{} {} {name}", program.get_name(), group.get_name())).collect()

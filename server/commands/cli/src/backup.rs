@@ -1,5 +1,6 @@
-//! `tollgate backup`: writes the cluster's state to a file. The file's header (`Head`) names the cluster and its founding. A
-//! cluster that is created again from empty disks is a new founding, even if it has the same name.
+//! `tollgate backup`: writes the cluster's state to a file. The file's header (`Head`) names the cluster and
+//! its founding. A cluster that is created again from empty disks is a new founding, even if it has the same
+//! name.
 
 use std::{
     env,
@@ -28,15 +29,17 @@ use super::{Code, Failure, Remote, table::thousands};
 #[derive(Debug, clap::Args)]
 #[group(id = "backup")]
 pub struct Args {
-    /// The file to write or replace. Only you can read it. `-` writes to standard output. The whole backup must arrive within
-    /// --timeout.
+    /// The file to write or replace. Only you can read it. `-` writes to standard output. The whole backup
+    /// must arrive within --timeout.
     file: PathBuf,
 
-    /// Export the state of the node that responds, even if it has lost its quorum. The backup may lack the latest changes.
+    /// Export the state of the node that responds, even if it has lost its quorum. The backup may lack the
+    /// latest changes.
     #[arg(long)]
     no_quorum: bool,
 
-    /// Export the data directory of a stopped node, without changing it. Needs room for a temporary copy beside FILE.
+    /// Export the data directory of a stopped node, without changing it. Needs room for a temporary copy
+    /// beside FILE.
     #[arg(long, value_name = "DIR", conflicts_with = "no_quorum")]
     data_dir: Option<PathBuf>,
 
@@ -126,8 +129,8 @@ fn directory_of(path: &Path) -> Result<&Path, Failure> {
     Ok(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }
 
-/// Fails if `path` may hold a backup of another cluster, or of an earlier founding of this cluster. After a total data loss,
-/// that file is all that is left of the old cluster.
+/// Fails if `path` may hold a backup of another cluster, or of an earlier founding of this cluster. After a
+/// total data loss, that file is all that is left of the old cluster.
 fn check_may_replace(path: &Path, new: &Head) -> Result<(), Failure> {
     let shown = path.display();
     let problem = match fs::read(path).map(|file| Head::of(&file)) {
@@ -148,8 +151,8 @@ fn check_may_replace(path: &Path, new: &Head) -> Result<(), Failure> {
         .advise("Nothing was written. If the cluster has lost its data, run `tollgate restore`. Otherwise move the file away, or pass --force."))
 }
 
-/// Replaces the file atomically, so a crash leaves either the old or the new backup. The file keeps the temporary
-/// file's mode, 0600.
+/// Replaces the file atomically, so a crash leaves either the old or the new backup. The file keeps the
+/// temporary file's mode, 0600.
 fn replace_atomically(
     mut temporary: NamedTempFile,
     bytes: &[u8],
@@ -171,8 +174,8 @@ async fn export(client: &Client, no_quorum: bool) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Converts the error, and advises an upgrade if the node is too old to support backups. The client alone can mistake an
-/// unimplemented RPC for a wrong address.
+/// Converts the error, and advises an upgrade if the node is too old to support backups. The client alone can
+/// mistake an unimplemented RPC for a wrong address.
 pub(crate) async fn advise_upgrade_if_old(client: &Client, error: Error) -> Failure {
     let may_be_unimplemented = match &error {
         Error::Other(status) => status.code() == tonic::Code::Unimplemented,

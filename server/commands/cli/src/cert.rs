@@ -42,7 +42,8 @@ enum CertCommand {
     Authority,
     /// Creates a node's certificate, for all its ports: node-ID.pem and node-ID.key.
     Node {
-        /// The node's id. Leave it out for nodes that get their ids from the cluster: any of them can use node.pem and node.key.
+        /// The node's id. Leave it out for nodes that get their ids from the cluster: any of them can use
+        /// node.pem and node.key.
         id: Option<NodeId>,
         /// The name of the cluster.
         #[arg(long, default_value = "tollgate")]
@@ -53,7 +54,8 @@ enum CertCommand {
     },
     /// Creates a client's certificate: NAME.pem and NAME.key.
     Client {
-        /// The client's DNS name. `tollgate token create --certificate NAME` gives the client its permissions.
+        /// The client's DNS name. `tollgate token create --certificate NAME` gives the client its
+        /// permissions.
         name: String,
     },
 }
@@ -75,7 +77,8 @@ pub fn run(Args { what, dir, days }: Args) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Parses a DNS name, which may begin with `*.`, or an IP address. A certificate for anything else would match no address.
+/// Parses a DNS name, which may begin with `*.`, or an IP address. A certificate for anything else would
+/// match no address.
 fn host(text: &str) -> Result<String, String> {
     // An IPv6 address may be written in brackets.
     let bare = text.trim_matches(['[', ']']);
@@ -100,8 +103,8 @@ fn is_host(text: &str) -> bool {
     ServerName::try_from(text).is_ok()
 }
 
-/// Creates a certificate authority. Fails if `ca.pem` exists, because replacing it would invalidate all certificates that it has
-/// signed.
+/// Creates a certificate authority. Fails if `ca.pem` exists, because replacing it would invalidate all
+/// certificates that it has signed.
 pub(super) fn create_authority(dir: &Path, name: &str, days: u32) -> Result<String, Failure> {
     if dir.join("ca.pem").exists() {
         let problem = format!(
@@ -126,7 +129,8 @@ pub(super) fn issue_to_node(
     hosts: Vec<String>,
     days: u32,
 ) -> Result<String, Failure> {
-    // Besides the hosts, the certificate has a name by which the other nodes recognise a member of their cluster.
+    // Besides the hosts, the certificate has a name by which the other nodes recognise a member of their
+    // cluster.
     let (name, file) = match id {
         Some(id) => (peer::name_of(cluster, id), format!("node-{id}")),
         None => (peer::wildcard_node_name(cluster), "node".to_owned()),
@@ -154,8 +158,8 @@ fn issue_to_client(dir: &Path, name: &str, days: u32) -> Result<String, Failure>
     write_key_and_certificate(dir, name, &issued)
 }
 
-/// Whether a certificate that is valid for `days` from now expires after the authority in `dir`. Allows one day of slack, so
-/// that a certificate may have the same `--days` as its authority.
+/// Whether a certificate that is valid for `days` from now expires after the authority in `dir`. Allows one
+/// day of slack, so that a certificate may have the same `--days` as its authority.
 fn outlives_authority(dir: &Path, days: u32) -> Result<bool, Failure> {
     Ok(read_authority(dir)?.ends_at < Validity::days(clock::wall(), days - 1).until)
 }
@@ -172,8 +176,9 @@ fn read_authority(dir: &Path) -> Result<Authority, Failure> {
     Authority::read(read("ca.pem")?, &read("ca.key")?).map_err(problem)
 }
 
-/// Writes the key (mode 0600) and then the certificate, each atomically. A node that reloads between the two writes sees that the
-/// key and the certificate do not match, and reads them again later. Returns both paths, as text for a message.
+/// Writes the key (mode 0600) and then the certificate, each atomically. A node that reloads between the two
+/// writes sees that the key and the certificate do not match, and reads them again later. Returns both paths,
+/// as text for a message.
 fn write_key_and_certificate(dir: &Path, name: &str, issued: &Issued) -> Result<String, Failure> {
     let certificate = dir.join(format!("{name}.pem"));
     let key = dir.join(format!("{name}.key"));
@@ -185,7 +190,8 @@ fn write_key_and_certificate(dir: &Path, name: &str, issued: &Issued) -> Result<
 }
 
 fn replace_file(path: &Path, temporary: &Path, mode: u32, text: &str) -> io::Result<()> {
-    // An interrupted run may have left the temporary file. If it cannot be removed, creating it reports the error.
+    // An interrupted run may have left the temporary file. If it cannot be removed, creating it reports the
+    // error.
     let _ = fs::remove_file(temporary);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(temporary)?;
     file.write_all(text.as_bytes())?;

@@ -1,4 +1,5 @@
-//! A program that a command runs in the foreground. It gets the command's standard streams, its terminal and its signals.
+//! A program that a command runs in the foreground. It gets the command's standard streams, its terminal and
+//! its signals.
 
 use std::{
     fs, io,
@@ -24,7 +25,8 @@ use tokio::sync::oneshot;
 
 use crate::{orphans::Orphans, supervisor::Supervisor};
 
-/// The exit codes of shells for a program that cannot be run, and the number that they add to a signal that has ended one.
+/// The exit codes of shells for a program that cannot be run, and the number that they add to a signal that
+/// has ended one.
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 const SIGNAL_EXIT_BASE: i32 = 128;
@@ -41,8 +43,9 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts the program. If that fails, prints why, and returns the exit code that a shell would.
-    /// Orphans are the processes that the program leaves behind. With `orphans`, signals go to them after it has ended.
+    /// Starts the program. If that fails, prints why, and returns the exit code that a shell would. Orphans
+    /// are the processes that the program leaves behind. With `orphans`, signals go to them after it has
+    /// ended.
     pub fn start(command: &mut Command, orphans: Option<Orphans>) -> Result<Child, ExitCode> {
         Child::spawn(command, orphans).map_err(|error| {
             eprintln!("error: cannot run {}: {error}", command.get_program().display());
@@ -51,8 +54,8 @@ impl Child {
     }
 
     fn spawn(command: &mut Command, orphans: Option<Orphans>) -> io::Result<Child> {
-        // Register handlers for currently ignored signals only after the spawn. The program then inherits that they are
-        // ignored, which `nohup` relies on.
+        // Register handlers for currently ignored signals only after the spawn. The program then inherits
+        // that they are ignored, which `nohup` relies on.
         let ignored_mask = ignored_signals();
         let (ignored, not_ignored): (Vec<_>, Vec<_>) =
             FORWARDED.into_iter().partition(|signal| mask_contains(ignored_mask, *signal));
@@ -91,8 +94,8 @@ impl Child {
         (&mut self.ended).await.expect("the supervising thread sends a status before it ends")
     }
 
-    /// Waits until the program's orphans have ended, or the user has pressed Ctrl-C twice. Must not be called again after it has
-    /// returned.
+    /// Waits until the program's orphans have ended, or the user has pressed Ctrl-C twice. Must not be called
+    /// again after it has returned.
     pub async fn wait_for_orphans(&mut self) {
         let _ = (&mut self.orphans_ended).await;
     }
@@ -116,9 +119,9 @@ pub fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }
 
-/// Returns the program's exit code. If SIGHUP, SIGINT or SIGTERM killed the program, kills this process with the same signal
-/// instead: a shell needs that to leave a loop after Ctrl-C, and systemd to see a clean stop. Process 1 of a container cannot
-/// kill itself in this way, so it always returns the code.
+/// Returns the program's exit code. If SIGHUP, SIGINT or SIGTERM killed the program, kills this process with
+/// the same signal instead: a shell needs that to leave a loop after Ctrl-C, and systemd to see a clean stop.
+/// Process 1 of a container cannot kill itself in this way, so it always returns the code.
 pub fn propagate_exit(status: ExitStatus) -> ExitCode {
     if let Some(signal @ (SIGHUP | SIGINT | SIGTERM)) = status.signal()
         && process::id() != 1

@@ -22,10 +22,11 @@ pub enum Command {
         #[arg(long)]
         check: bool,
     },
-    /// Adds a node. Start the node first, with --join and an empty data directory. It becomes a voter once it has caught up.
+    /// Adds a node. Start the node first, with --join and an empty data directory. It becomes a voter once it
+    /// has caught up.
     Add(AddArgs),
-    /// Removes a node permanently, whether or not it is running. You cannot reuse its id. Fails if the remaining reachable voters
-    /// would not form a quorum.
+    /// Removes a node permanently, whether or not it is running. You cannot reuse its id. Fails if the
+    /// remaining reachable voters would not form a quorum.
     Remove {
         /// The node's id.
         id: u64,
@@ -36,7 +37,8 @@ pub enum Command {
         #[arg(default_value_t = 0, hide_default_value = true)]
         to: u64,
     },
-    /// Changes the addresses of a member that has moved. Pass all its addresses, including the unchanged ones.
+    /// Changes the addresses of a member that has moved. Pass all its addresses, including the unchanged
+    /// ones.
     Update(AddArgs),
 }
 
@@ -168,7 +170,8 @@ fn members_table(view: &GetClusterResponse) -> String {
     table(headings, &rows)
 }
 
-/// Formats a log version, which the API calls `rules`. 0 means that the node has not reported it, as with Tollgate 0.1.0.
+/// Formats a log version, which the API calls `rules`. 0 means that the node has not reported it, as with
+/// Tollgate 0.1.0.
 fn log_version_text(rules: u32) -> String {
     if rules == 0 { "-".to_owned() } else { rules.to_string() }
 }

@@ -87,7 +87,8 @@ fn is_nonzero(time: Option<prost_types::Duration>) -> bool {
     time.is_some_and(|time| time != prost_types::Duration::default())
 }
 
-/// Whether the limit appears to have room for the request, so that its row in the table does not explain the denial.
+/// Whether the limit appears to have room for the request, so that its row in the table does not explain the
+/// denial.
 fn appears_to_have_room(limit: &ExhaustedLimit) -> bool {
     limit.budget_cause() == BudgetCause::Unspecified && limit.available >= limit.requested as i64
 }

@@ -1,5 +1,5 @@
-//! Escapes control characters in output, so that untrusted text, such as a description, cannot control the user's terminal.
-//! The escapes have the form `\u001b`, which JSON and TOML decode to the original character.
+//! Escapes control characters in output, so that untrusted text, such as a description, cannot control the
+//! user's terminal. The escapes have the form `\u001b`, which JSON and TOML decode to the original character.
 
 use tollgate_definitions::text::steers_terminals;
 

@@ -47,7 +47,8 @@ impl Failure {
         Failure { code, message: message.into(), advice: None, source: None }
     }
 
-    /// Prefixes the message with the name of the item that failed, unless the message already starts with that name.
+    /// Prefixes the message with the name of the item that failed, unless the message already starts with
+    /// that name.
     pub fn about(mut self, name: &str) -> Failure {
         if !self.message.starts_with(name) {
             self.message = format!("{name} {}", self.message);

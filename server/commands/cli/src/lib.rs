@@ -1,21 +1,21 @@
 //! The command line of `tollgate`: the tree of all commands, and one module for each of them.
 //!
-//! Results go to standard output, as text or as one JSON document. Errors go to standard error, with advice. The exit code says
-//! whether the command succeeded, and if not, why.
+//! Results go to standard output, as text or as one JSON document. Errors go to standard error, with advice.
+//! The exit code says whether the command succeeded, and if not, why.
 //!
 //! # Terms
 //!
-//! * A *template* such as `hubspot/*` defines limits for all matching names, which are its *instances*. An *override* is a
-//!   separate definition for one such name.
+//! * A *template* such as `hubspot/*` defines limits for all matching names, which are its *instances*. An
+//!   *override* is a separate definition for one such name.
 //! * A *key* is one of a resource's vendor credentials. In [`import`], it is a call's idempotency key.
-//! * A *consumer* is a workflow or service that makes calls. A *budget* gives some consumers a share of a limit: they can use at
-//!   most its ceiling, and its reserve is kept for them.
+//! * A *consumer* is a workflow or service that makes calls. A *budget* gives some consumers a share of a
+//!   limit: they can use at most its ceiling, and its reserve is kept for them.
 //! * A resource is *paced* while its rate is temporarily reduced.
-//! * A *backlog* is the proxy's statistics of a group of deferred calls. An *import* is the deferred calls that `tollgate import`
-//!   has made from the rows of a file.
+//! * A *backlog* is the proxy's statistics of a group of deferred calls. An *import* is the deferred calls
+//!   that `tollgate import` has made from the rows of a file.
 //!
-//! [`tollgate_store`] defines *deferred call* and *dead letter*, [`tollgate_proxy`] defines *upstream* and *tenant*, and
-//! `tollgate_bench` defines *side*, *floor* and the two loops.
+//! [`tollgate_store`] defines *deferred call* and *dead letter*, [`tollgate_proxy`] defines *upstream* and
+//! *tenant*, and `tollgate_bench` defines *side*, *floor* and the two loops.
 
 mod acquire;
 mod administrator;
@@ -95,7 +95,8 @@ Exit codes:
 `acquire … -- COMMAND` returns the command's exit code, or 126 or 127 if it cannot run the command.
 `run` does the same, and returns 125 if it fails before that.";
 
-/// Tollgate grants permits to call rate-limited APIs, so that all your workers together stay under every vendor's limits.
+/// Tollgate grants permits to call rate-limited APIs, so that all your workers together stay under every
+/// vendor's limits.
 #[derive(Debug, Parser)]
 #[command(name = "tollgate", version, after_long_help = EXIT_CODES, subcommand_required = true, arg_required_else_help = true)]
 struct Cli {
@@ -111,7 +112,8 @@ enum Command {
     Server(Box<config::Flags>),
     /// Runs a proxy in front of vendors: change your base URL, and each call waits for its turn.
     Proxy(Box<proxy::Args>),
-    /// Runs three nodes on this machine, to try things out. Takes the vendors of `up`, or else creates sample resources.
+    /// Runs three nodes on this machine, to try things out. Takes the vendors of `up`, or else creates sample
+    /// resources.
     Dev(Box<dev::Args>),
     #[cfg(feature = "tools")]
     /// Runs a one-minute demo: workers call a mock vendor with backoff alone, and then with permits.
@@ -124,7 +126,8 @@ enum Command {
     Calls(Box<calls::Args>),
     /// Connects, lists and removes the customers of a proxy's templates.
     Tenant(Box<tenant::Args>),
-    /// Lists the open alerts. With --alert-url-file, keeps running, and sends a message when an alert begins or ends.
+    /// Lists the open alerts. With --alert-url-file, keeps running, and sends a message when an alert begins
+    /// or ends.
     Alerts(Box<alerts::Args>),
     /// Requests a permit. With `-- COMMAND`, runs the command under the permit and then releases it.
     Acquire(Box<ClientArgs<acquire::Args>>),
@@ -191,8 +194,8 @@ struct ClientCommand<T: Subcommand> {
     remote: Remote,
 }
 
-/// Runs the command that the process' arguments name, on a single-threaded runtime. In a node this thread runs the replica
-/// ([`tollgate_net::threads`]).
+/// Runs the command that the process' arguments name, on a single-threaded runtime. In a node this thread
+/// runs the replica ([`tollgate_net::threads`]).
 pub fn main() -> ExitCode {
     let output = arguments::output(std::env::args_os());
     let cli = arguments::parse(std::env::args_os()).unwrap_or_else(|error| {

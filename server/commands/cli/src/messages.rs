@@ -1,4 +1,5 @@
-//! Converts the client's permits and denials back to API messages, so that the CLI and the node can share formatting code.
+//! Converts the client's permits and denials back to API messages, so that the CLI and the node can share
+//! formatting code.
 
 use std::time::Duration;
 
@@ -94,7 +95,8 @@ mod tests {
 
     use super::*;
 
-    /// The node formats the API message directly, while the CLI formats it after a round trip through the client's types.
+    /// The node formats the API message directly, while the CLI formats it after a round trip through the
+    /// client's types.
     #[test]
     fn the_cli_and_the_node_render_a_denial_as_the_same_json() {
         let seconds = |seconds| to_proto_duration(Duration::from_secs(seconds));

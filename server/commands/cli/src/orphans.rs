@@ -1,7 +1,8 @@
 //! Finds and stops the processes that a command leaves behind.
 //!
-//! The command stays in this process group, so that it can use the terminal. So a signal to a group cannot single out its processes.
-//! Instead, this process adopts every orphan among its descendants, which only Linux allows.
+//! The command stays in this process group, so that it can use the terminal. So a signal to a group cannot
+//! single out its processes. Instead, this process adopts every orphan among its descendants, which only
+//! Linux allows.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -19,7 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The orphans of a command.
 pub struct Orphans {
-    /// The children that do not come from the command, as after `helper & exec tollgate …`, or that belong to another user.
+    /// The children that do not come from the command, as after `helper & exec tollgate …`, or that belong to
+    /// another user.
     foreign: BTreeSet<Pid>,
 }
 
@@ -38,12 +40,14 @@ impl Orphans {
         &children(Pid::this()) - &self.foreign
     }
 
-    /// Stops all orphans and their descendants, and waits until they have ended. Call it after the command has ended.
+    /// Stops all orphans and their descendants, and waits until they have ended. Call it after the command
+    /// has ended.
     pub async fn stop(mut self) {
         let kill_at = Instant::now() + GRACE;
         let mut signalled = BTreeSet::new();
         loop {
-            // Reap the processes that have exited. Their children are now children of this process, and are signalled next.
+            // Reap the processes that have exited. Their children are now children of this process, and are
+            // signalled next.
             while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
             let orphans = self.remaining();
             if orphans.is_empty() {

@@ -28,7 +28,8 @@ pub struct Args {
     #[arg(long, value_name = "NUMBER")]
     records: u64,
 
-    /// A call to make for each record, such as hubspot/acme:search. Repeat for more calls; the steps run concurrently.
+    /// A call to make for each record, such as hubspot/acme:search. Repeat for more calls; the steps run
+    /// concurrently.
     #[arg(long = "step", value_name = "RESOURCE[:OPERATION][,SETTING=VALUE]…", required = true, value_parser = step::parse)]
     steps: Vec<Step>,
 
@@ -40,7 +41,8 @@ pub struct Args {
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     subjects: u64,
 
-    /// The priority of the work. Waiting requests with the same or a higher priority go first [default: medium].
+    /// The priority of the work. Waiting requests with the same or a higher priority go first [default:
+    /// medium].
     #[arg(long, value_enum)]
     priority: Option<Urgency>,
 }
@@ -58,13 +60,15 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
     Ok(if plan.possible { ExitCode::SUCCESS } else { Code::Denied.into() })
 }
 
-/// Uses the preset's batch size for each step that names an operation, but does not say how many calls its records need.
+/// Uses the preset's batch size for each step that names an operation, but does not say how many calls its
+/// records need.
 async fn fill_in_batch_sizes(client: &Client, steps: &mut [Step]) {
     for Step { work } in steps {
         // In the API, 0 means that a setting is not given.
         let lacks_calls_and_batch = work.records_per_call == 0 && work.calls_per_record == 0;
         if !work.operation.is_empty() && lacks_calls_and_batch {
-            // Ignore a failed lookup. The estimate itself reports a missing resource or an unreachable cluster.
+            // Ignore a failed lookup. The estimate itself reports a missing resource or an unreachable
+            // cluster.
             work.records_per_call = batch_size(client, work).await.unwrap_or_default();
         }
     }

@@ -51,8 +51,9 @@ enum Command {
     },
 }
 
-/// A note for a preset that recognises a refusal by its error code (`limited`), but does not say where the body has that code
-/// (`code_at`). This is not an error, because the vendor's bodies may not be JSON, or may contain no code.
+/// A note for a preset that recognises a refusal by its error code (`limited`), but does not say where the
+/// body has that code (`code_at`). This is not an error, because the vendor's bodies may not be JSON, or may
+/// contain no code.
 const NO_CODE_AT: &str = "
   without `code_at`, the preset reads no error code from bodies: `limited` with a `code` applies only if clients send the code \
                           (`error_code`)";

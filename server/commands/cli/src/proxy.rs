@@ -13,8 +13,9 @@ use crate::{Code, Failure, Remote, preset};
 #[derive(Debug, clap::Args)]
 #[command(next_line_help = true)]
 pub struct Args {
-    /// A resource, such as `hubspot/acme`. Calls to /RESOURCE/PATH go to PATH at ORIGIN, which defaults to the preset's origin.
-    /// With a template such as `'hubspot/*'`, the tenant in /hubspot/TENANT/PATH or the call's LLM model selects the instance.
+    /// A resource, such as `hubspot/acme`. Calls to /RESOURCE/PATH go to PATH at ORIGIN, which defaults to
+    /// the preset's origin. With a template such as `'hubspot/*'`, the tenant in /hubspot/TENANT/PATH or the
+    /// call's LLM model selects the instance.
     #[arg(value_name = "RESOURCE[=ORIGIN]")]
     upstreams: Vec<UpstreamConfig>,
     #[command(flatten)]
@@ -41,8 +42,8 @@ pub async fn run(Args { upstreams, flags, tls, remote }: Args) -> Result<ExitCod
         }
     }
     info!(address = %server.address, http = %server.http_address, "the proxy is listening");
-    // Serve until the first stop signal, and reload on SIGHUP. Then shut down gracefully, unless a second signal cuts that
-    // short.
+    // Serve until the first stop signal, and reload on SIGHUP. Then shut down gracefully, unless a second
+    // signal cuts that short.
     signals.first.run_until_cancelled(server.keep_loaded(&hangup)).await;
     signals.second.run_until_cancelled(server.shut_down()).await;
     client.close().await;
@@ -57,8 +58,8 @@ pub(super) fn listen_for_signals() -> Result<(Signals, Arc<Notify>), Failure> {
     Ok((signals.map_err(|error| Failure::new(format!("cannot listen for signals: {error}")))?, hangup))
 }
 
-/// Disables huge pages to save memory. A call that waits for a permit uses only the start of its connection's buffers, but huge
-/// pages would make the whole buffers resident.
+/// Disables huge pages to save memory. A call that waits for a permit uses only the start of its connection's
+/// buffers, but huge pages would make the whole buffers resident.
 pub(super) fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {

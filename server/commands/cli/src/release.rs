@@ -12,11 +12,13 @@ pub struct Args {
     /// The permit's id, as `acquire` printed it.
     permit_id: String,
 
-    /// How the vendor call ended. `not-sent` refunds everything that the permit debited, so use it only if you are certain.
+    /// How the vendor call ended. `not-sent` refunds everything that the permit debited, so use it only if
+    /// you are certain.
     #[arg(long, value_enum, default_value_t, default_value_if("unanswered", "true", "unknown"))]
     outcome: Ended,
 
-    /// The call got no response, so its slots stay taken until it has probably ended. The outcome is `timeout` or, by default, `unknown`.
+    /// The call got no response, so its slots stay taken until it has probably ended. The outcome is
+    /// `timeout` or, by default, `unknown`.
     #[arg(long)]
     unanswered: bool,
 
@@ -28,7 +30,8 @@ pub struct Args {
     #[arg(long = "amount", value_name = "DIMENSION=NUMBER", value_parser = parse_amount)]
     amounts: Vec<(String, u64)>,
 
-    /// Identifies a failed call across its retries, such as the id of a task. Its failures then count once for the circuit breaker.
+    /// Identifies a failed call across its retries, such as the id of a task. Its failures then count once
+    /// for the circuit breaker.
     #[arg(long, value_name = "ID")]
     call_id: Option<String>,
 }

@@ -78,7 +78,8 @@ impl Remote {
         self.nodes.iter().map(|node| node.trim())
     }
 
-    /// The file to read the token from. `TOLLGATE_TOKEN` takes precedence over `TOLLGATE_TOKEN_FILE`, but not over the flag.
+    /// The file to read the token from. `TOLLGATE_TOKEN` takes precedence over `TOLLGATE_TOKEN_FILE`, but not
+    /// over the flag.
     fn effective_token_file(&self) -> Option<PathBuf> {
         if self.token_file.is_some() || non_blank_variable(tollgate_client::TOKEN_VARIABLE).is_some() {
             return self.token_file.clone();
@@ -92,8 +93,8 @@ impl Remote {
         self.silent_client()
     }
 
-    /// Creates a client without enabling its warnings. The client connects on first use.
-    /// Without a token or certificate, it acts as the administrator of this user's `up`, if that is one of the nodes.
+    /// Creates a client without enabling its warnings. The client connects on first use. Without a token or
+    /// certificate, it acts as the administrator of this user's `up`, if that is one of the nodes.
     pub fn silent_client(&self) -> Result<Client, Failure> {
         match self.local_token() {
             Some(LocalToken { url, secret }) => self.connect(Client::builder([url]).token(secret)),
@@ -115,8 +116,8 @@ impl Remote {
 
     fn connect(&self, builder: ClientBuilder) -> Result<Client, Failure> {
         let mut builder = builder.from_env()?;
-        // Read the token file now, because a wrong path would later look like a missing token. The client can reload only UTF-8
-        // files, so pass it the secret itself for any other encoding.
+        // Read the token file now, because a wrong path would later look like a missing token. The client can
+        // reload only UTF-8 files, so pass it the secret itself for any other encoding.
         if let Some(file) = self.effective_token_file() {
             let secret = String::from_utf8_lossy(&read_as_utf8(&file)?).trim().to_owned();
             // The file is UTF-8 if reading it without conversion gives the same secret.
@@ -147,7 +148,8 @@ impl Remote {
             _ => None,
         };
         let authorities = ca.map(|file| read_as_utf8(&file)).transpose()?;
-        // Follow the client's rule: if any certificate is configured, use TLS for addresses without `http://`.
+        // Follow the client's rule: if any certificate is configured, use TLS for addresses without
+        // `http://`.
         let has_certificates = authorities.is_some() || certificate.is_some();
         let tls = self
             .nodes()

@@ -1,7 +1,7 @@
 //! `tollgate restore`: loads a backup into an empty cluster.
 //!
-//! The calls that were made after the backup are unknown, but the vendors still count them. So by default, resources are
-//! paused until those calls have left the limits' windows.
+//! The calls that were made after the backup are unknown, but the vendors still count them. So by default,
+//! resources are paused until those calls have left the limits' windows.
 
 use std::{
     path::{Path, PathBuf},
@@ -31,9 +31,9 @@ pub struct Args {
     /// The file that `tollgate backup` wrote; `-` reads standard input.
     file: PathBuf,
 
-    /// Grant permits immediately, and risk exceeding the vendors' limits, because the usage since the backup is
-    /// unknown. By default, each limit is debited the maximum that a shorter limit allows in that time. If a limit has
-    /// no such bound, its resource is paused.
+    /// Grant permits immediately, and risk exceeding the vendors' limits, because the usage since the backup
+    /// is unknown. By default, each limit is debited the maximum that a shorter limit allows in that time. If
+    /// a limit has no such bound, its resource is paused.
     #[arg(long)]
     no_pause: bool,
 
@@ -92,13 +92,15 @@ fn unusable_file_error(path: &Path, unusable: &backup::Unusable) -> Failure {
     Failure::with_code(Code::Usage, format!("{} {unusable}", path.display())).advise(advice)
 }
 
-/// Whether the cluster has a template, such as `hubspot/*`. An error counts as no, because the restore has already succeeded.
+/// Whether the cluster has a template, such as `hubspot/*`. An error counts as no, because the restore has
+/// already succeeded.
 async fn has_templates(client: &Client) -> bool {
     let resources = client.resources().list("").await;
     resources.is_ok_and(|all| all.iter().any(|resource| resource.instances.is_some()))
 }
 
-/// The sentences that tell the user what the restore means. The unknown usage may count at a vendor up to `until`.
+/// The sentences that tell the user what the restore means. The unknown usage may count at a vendor up to
+/// `until`.
 fn consequences(restored: &RestoredBackup, until: Timestamp, no_pause: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if no_pause {

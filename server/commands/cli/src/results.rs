@@ -1,6 +1,7 @@
 //! `tollgate results`: invalidates the stored results of coalesced calls.
 //!
-//! Requests with the same coalesce key share one call to the vendor, whose result the cluster can keep for later requests.
+//! Requests with the same coalesce key share one call to the vendor, whose result the cluster can keep for
+//! later requests.
 
 use std::process::ExitCode;
 

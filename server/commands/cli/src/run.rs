@@ -1,7 +1,7 @@
 //! `tollgate run`: starts a program whose calls to some vendors go through the proxy.
 //!
-//! The program's `HTTPS_PROXY` points to a forwarder in this process. The forwarder sends requests for the vendors' hosts to
-//! the Tollgate proxy.
+//! The program's `HTTPS_PROXY` points to a forwarder in this process. The forwarder sends requests for the
+//! vendors' hosts to the Tollgate proxy.
 
 use std::{
     ffi::OsString,
@@ -27,7 +27,8 @@ use crate::{
     orphans::Orphans,
 };
 
-/// The exit code if Tollgate fails before the program starts. `env` and `timeout` use the same code for their own failures.
+/// The exit code if Tollgate fails before the program starts. `env` and `timeout` use the same code for their
+/// own failures.
 const NOT_STARTED: u8 = 125;
 
 /// Processes that end within this time after the program need no message.
@@ -43,7 +44,8 @@ The exit code is the program's, 125 if Tollgate fails before it starts, or 126 o
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// The proxy's upstreams, such as hubspot/acme. `=HOST` sends the calls for HOST to the upstream's origin instead.
+    /// The proxy's upstreams, such as hubspot/acme. `=HOST` sends the calls for HOST to the upstream's origin
+    /// instead.
     #[arg(value_name = "RESOURCE[=HOST]", required = true, value_parser = parse_resource)]
     resources: Vec<ResourceArgument>,
 
@@ -55,7 +57,8 @@ pub struct Args {
     #[arg(long, ignore_case = true, value_parser = PossibleValuesParser::new(PRIORITIES.map(|(word, _)| word)))]
     priority: Option<String>,
 
-    /// The user or other subject that the calls count for [default: the route's, or the program's credential].
+    /// The user or other subject that the calls count for [default: the route's, or the program's
+    /// credential].
     #[arg(long, value_name = "NAME", value_parser = parse_label)]
     subject: Option<String>,
 
@@ -67,7 +70,8 @@ pub struct Args {
     #[arg(long, value_name = "DURATION")]
     max_wait: Option<Pause>,
 
-    /// Accept that an upstream's own credential replaces the program's. The program then works in that account.
+    /// Accept that an upstream's own credential replaces the program's. The program then works in that
+    /// account.
     #[arg(long)]
     replace_credential: bool,
 
@@ -136,7 +140,8 @@ impl From<StartError> for Failure {
     }
 }
 
-/// Asks the proxy which hosts belong to the named upstreams, so that the forwarder knows which requests to intercept.
+/// Asks the proxy which hosts belong to the named upstreams, so that the forwarder knows which requests to
+/// intercept.
 async fn look_up_hosts(client: &ProxyClient, args: &Args) -> Result<Hosts, Failure> {
     let mut upstreams: Vec<Upstream> = Vec::new();
     for ResourceArgument { resource, host } in &args.resources {
@@ -161,7 +166,8 @@ async fn look_up_hosts(client: &ProxyClient, args: &Args) -> Result<Hosts, Failu
     Ok(Hosts::new(upstreams)?)
 }
 
-/// Fails if the proxy would replace the program's credential, so that the program might work in another account.
+/// Fails if the proxy would replace the program's credential, so that the program might work in another
+/// account.
 fn refuse_proxy_credentials(upstreams: &[Upstream]) -> Result<(), Failure> {
     if let Some(upstream) = upstreams.iter().find(|upstream| upstream.has_credential) {
         let message = format!(
@@ -174,7 +180,8 @@ fn refuse_proxy_credentials(upstreams: &[Upstream]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Advises an upgrade if the proxy lacks `/_upstreams/`. A proxy before 0.5.0 reports that path as an unknown upstream.
+/// Advises an upgrade if the proxy lacks `/_upstreams/`. A proxy before 0.5.0 reports that path as an unknown
+/// upstream.
 fn explain_old_proxy(failure: Failure) -> Failure {
     if failure.code() == Code::NotFound && failure.message().starts_with("no upstream is at this path") {
         return Failure::new("the proxy is older than 0.5.0").advise("Upgrade the proxy.");
@@ -184,8 +191,9 @@ fn explain_old_proxy(failure: Failure) -> Failure {
 
 /// The headers that the forwarder adds to each request for the proxy.
 fn headers(client: &ProxyClient, args: &Args) -> Result<HeaderMap, Failure> {
-    // `links` makes the proxy leave the vendor's links unchanged. `credential` makes it refuse a call whose credential it would
-    // replace. The check at startup is not enough for that, because a reload can give the upstream a credential later.
+    // `links` makes the proxy leave the vendor's links unchanged. `credential` makes it refuse a call whose
+    // credential it would replace. The check at startup is not enough for that, because a reload can give the
+    // upstream a credential later.
     let kept = if args.replace_credential { "links" } else { "links, credential" };
     let settings = [
         ("tollgate-keep", Some(kept.to_owned())),

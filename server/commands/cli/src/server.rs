@@ -12,7 +12,8 @@ use tollgate_server::{
 use crate::{Code, Failure};
 
 pub async fn run(flags: Flags) -> Result<ExitCode, Failure> {
-    // Make new files private to this user. This needs the umask, because a library creates the Raft log's files with mode 0644.
+    // Make new files private to this user. This needs the umask, because a library creates the Raft log's
+    // files with mode 0644.
     umask(Mode::RWXG | Mode::RWXO);
     let config = Config::load(flags).map_err(|error| Failure::with_code(Code::Usage, error.to_string()))?;
     if !config.huge_pages {
@@ -26,7 +27,8 @@ pub async fn run(flags: Flags) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Disables transparent huge pages for future allocations, so that a mostly unused buffer takes little resident memory.
+/// Disables transparent huge pages for future allocations, so that a mostly unused buffer takes little
+/// resident memory.
 #[cfg(target_os = "linux")]
 fn disable_huge_pages() -> Result<(), Failure> {
     rustix::thread::disable_transparent_huge_pages(true)

@@ -10,7 +10,8 @@ use crate::{Failure, print};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Moves a stopped proxy's store from SQLite to PostgreSQL, with its calls, keys, imports, tenants and OAuth grants.
+    /// Moves a stopped proxy's store from SQLite to PostgreSQL, with its calls, keys, imports, tenants and
+    /// OAuth grants.
     ///
     /// You can interrupt the command and repeat it. Afterwards, no proxy starts with the SQLite file.
     Move(StoreMove),

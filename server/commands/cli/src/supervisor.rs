@@ -1,7 +1,7 @@
 //! The thread that forwards signals to a program, and reaps the program and its orphans.
 //!
-//! Orphans are the processes that the program leaves behind. This process catches SIGTSTP (Ctrl-Z) to forward it, so it must
-//! suspend itself explicitly for the shell to see the job as stopped.
+//! Orphans are the processes that the program leaves behind. This process catches SIGTSTP (Ctrl-Z) to forward
+//! it, so it must suspend itself explicitly for the shell to see the job as stopped.
 
 use std::{
     fs::File,
@@ -39,7 +39,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// `signals` must include SIGCHLD. The supervisor sets `was_asked_to_end` when a signal asks the program to end.
+    /// `signals` must include SIGCHLD. The supervisor sets `was_asked_to_end` when a signal asks the program
+    /// to end.
     pub fn new(signals: SignalsInfo<WithRawSiginfo>, was_asked_to_end: Arc<AtomicBool>) -> Supervisor {
         Supervisor { signals, was_asked_to_end, is_asked_to_suspend: false, ctrl_c_count: 0 }
     }
@@ -48,13 +49,15 @@ impl Supervisor {
     pub fn follow_program(&mut self, program: Pid) -> ExitStatus {
         let mut is_program_suspended = false;
         loop {
-            // The program may handle SIGTSTP and keep working, so this process waits until the program is suspended.
+            // The program may handle SIGTSTP and keep working, so this process waits until the program is
+            // suspended.
             let should_suspend =
                 self.is_asked_to_suspend && is_program_suspended && may_suspend_with(program);
             for signal in self.wait_for_signals(should_suspend) {
                 forward(&signal, program);
             }
-            // Without blocking, collect every child that has ended, was suspended (`UNTRACED`) or has continued.
+            // Without blocking, collect every child that has ended, was suspended (`UNTRACED`) or has
+            // continued.
             let options = WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED;
             while let Ok(Some((id, status))) = wait(options) {
                 if id.as_raw_pid() != program.as_raw() {
@@ -68,7 +71,8 @@ impl Supervisor {
         }
     }
 
-    /// Forwards signals until the orphans have ended, or until a second Ctrl-C. After the first, they may still be saving their work.
+    /// Forwards signals until the orphans have ended, or until a second Ctrl-C. After the first, they may
+    /// still be saving their work.
     pub fn follow_orphans(&mut self, orphans: &Orphans) {
         let mut should_suspend = false;
         while reap_and_check_for_children() && !orphans.remaining().is_empty() {
@@ -82,7 +86,8 @@ impl Supervisor {
                     _ => {}
                 }
             }
-            // Drop the request if a SIGCONT has followed it, or if this process has already been suspended for it.
+            // Drop the request if a SIGCONT has followed it, or if this process has already been suspended
+            // for it.
             should_suspend &= self.is_asked_to_suspend;
         }
     }
@@ -120,7 +125,8 @@ impl Supervisor {
     }
 }
 
-/// Passes a signal on, except for SIGCHLD and for signals that the terminal has already sent to the process through its group.
+/// Passes a signal on, except for SIGCHLD and for signals that the terminal has already sent to the process
+/// through its group.
 fn forward(signal: &siginfo_t, process: Pid) {
     let has_reached_process = is_from_terminal(signal) && getpgid(Some(process)) == Ok(getpgrp());
     if signal.si_signo != SIGCHLD && !has_reached_process {
@@ -128,8 +134,9 @@ fn forward(signal: &siginfo_t, process: Pid) {
     }
 }
 
-/// Whether this process may suspend itself along with the program. With a terminal it must, so that the shell gets the terminal
-/// back. Without a terminal, it keeps running if the program has children, which may still be working.
+/// Whether this process may suspend itself along with the program. With a terminal it must, so that the shell
+/// gets the terminal back. Without a terminal, it keeps running if the program has children, which may still
+/// be working.
 fn may_suspend_with(program: Pid) -> bool {
     File::open("/dev/tty").is_ok() || children(program).is_empty()
 }

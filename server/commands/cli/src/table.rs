@@ -43,7 +43,8 @@ pub fn optional_cell(value: Option<impl ToString>) -> String {
     }
 }
 
-/// Whether the cell begins like a number, as `-3` and `12ms` do, or is the dash that stands for a missing value.
+/// Whether the cell begins like a number, as `-3` and `12ms` do, or is the dash that stands for a missing
+/// value.
 fn is_number(cell: &str) -> bool {
     cell == "-" || cell.strip_prefix('-').unwrap_or(cell).starts_with(|first: char| first.is_ascii_digit())
 }

@@ -20,7 +20,8 @@ use crate::{Code, Failure, table};
 /// The proxy refuses a longer secret.
 const SECRET_BYTES_MAX: u64 = 1 << 20;
 
-/// The fields that an error may name. Other text before a `=` may be a secret, such as Base64 with its padding.
+/// The fields that an error may name. Other text before a `=` may be a secret, such as Base64 with its
+/// padding.
 const KNOWN_FIELDS: [&str; 7] =
     ["secret", "refresh_token", "client_id", "client_secret", "private_key", "subject", "webhook_secret"];
 
@@ -34,15 +35,18 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Gives a tenant its secrets on all proxies that share the store. Exits with 1 if the vendor rejects its OAuth grant.
+    /// Gives a tenant its secrets on all proxies that share the store. Exits with 1 if the vendor rejects its
+    /// OAuth grant.
     Connect {
         /// The tenant's instance of a template, such as hubspot/4711.
         #[arg(value_parser = parse_instance)]
         name: String,
-        /// Each secret with its file, such as refresh_token=token.txt or secret=key.txt. The file `-` is standard input.
+        /// Each secret with its file, such as refresh_token=token.txt or secret=key.txt. The file `-` is
+        /// standard input.
         #[arg(value_name = "FIELD=FILE", required = true)]
         secrets: Vec<String>,
-        /// Connect even if that erases the tenant's calls, because the store was restored from before its last change.
+        /// Connect even if that erases the tenant's calls, because the store was restored from before its
+        /// last change.
         #[arg(long)]
         erase_calls: bool,
     },
@@ -61,7 +65,8 @@ enum Command {
         #[arg(long)]
         keep_usage: bool,
     },
-    /// Resumes the OAuth refreshes that a restored store holds. Never run it on a copy whose original is still in use.
+    /// Resumes the OAuth refreshes that a restored store holds. Never run it on a copy whose original is
+    /// still in use.
     Resume,
 }
 
@@ -113,7 +118,8 @@ pub async fn run(Args { command, connection }: Args) -> Result<ExitCode, Failure
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the proxy's warning that it has suspended OAuth token refreshes, as it does after its store was restored.
+/// Prints the proxy's warning that it has suspended OAuth token refreshes, as it does after its store was
+/// restored.
 fn warn_if_refreshes_held(refreshes_held: Option<&str>) {
     if let Some(sentence) = refreshes_held {
         eprintln!("warning: {sentence}");
@@ -124,8 +130,8 @@ fn parse_instance(text: &str) -> Result<String, String> {
     ResourceName::new(text.trim()).map(|name| name.to_string()).map_err(|problem| problem.to_string())
 }
 
-/// Parses `FIELD=FILE`, and reads the secret from the file. Errors omit `FILE` and an unknown `FIELD`, because the user may
-/// have typed the secret there.
+/// Parses `FIELD=FILE`, and reads the secret from the file. Errors omit `FILE` and an unknown `FIELD`,
+/// because the user may have typed the secret there.
 fn read_field(argument: &str) -> Result<(String, Value), Failure> {
     let usage = |problem: String| Failure::with_code(Code::Usage, problem);
     let Some((field, file)) = argument.split_once('=').filter(|(_, file)| !file.is_empty()) else {

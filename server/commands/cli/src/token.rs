@@ -1,4 +1,5 @@
-//! `tollgate token`: creates, lists and revokes the access tokens with which clients authenticate to Tollgate.
+//! `tollgate token`: creates, lists and revokes the access tokens with which clients authenticate to
+//! Tollgate.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -27,29 +28,29 @@ pub enum Command {
 pub struct CreateArgs {
     /// The token's name: lower-case letters, digits, `_` and `-`.
     name: String,
-    /// The resources that the token covers, such as `acme/**`. `*` matches one segment of a name, and a final `**` matches all
-    /// remaining segments. Repeat for more, or separate with commas.
+    /// The resources that the token covers, such as `acme/**`. `*` matches one segment of a name, and a final
+    /// `**` matches all remaining segments. Repeat for more, or separate with commas.
     #[arg(long = "resource", value_name = "PATTERN", value_delimiter = ',', required = true)]
     resources: Vec<String>,
     /// What the token allows on those resources.
     #[arg(long, value_name = "WHAT", value_enum, value_delimiter = ',', default_value = "permits")]
     allow: Vec<Allowed>,
-    /// A consumer for which the token can request permits, or a pattern such as `research/**`. Repeat for more. The proxy
-    /// uses the first for calls that name none [default: any].
+    /// A consumer for which the token can request permits, or a pattern such as `research/**`. Repeat for
+    /// more. The proxy uses the first for calls that name none [default: any].
     #[arg(long = "consumer", value_name = "CONSUMER")]
     consumers: Vec<String>,
     /// How long the token is valid, such as 90d [default: until you revoke it].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     valid_for: Option<Duration>,
-    /// The percentage of the cluster's shared capacity that the token can use, such as waiting requests, leases and results
-    /// [default: its team's share, or 25].
+    /// The percentage of the cluster's shared capacity that the token can use, such as waiting requests,
+    /// leases and results [default: its team's share, or 25].
     #[arg(long = "share", value_name = "PERCENT", default_value_t = 0, hide_default_value = true)]
     share_percent: u32,
     /// Authenticate with a client certificate for this DNS name instead of a secret.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     certificate: String,
-    /// The token's team. Tokens of one team share their permits and results, and cannot reach those of other teams. To rotate a
-    /// token, create the new one in the same team [default: the token's name].
+    /// The token's team. Tokens of one team share their permits and results, and cannot reach those of other
+    /// teams. To rotate a token, create the new one in the same team [default: the token's name].
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     team: String,
 }
@@ -60,8 +61,8 @@ enum Allowed {
     Permits,
     /// Read definitions and usage, and estimate work.
     Reading,
-    /// Read and change definitions, and act on the permits and results of every team. With `**`, also change members and tokens,
-    /// back up and restore.
+    /// Read and change definitions, and act on the permits and results of every team. With `**`, also change
+    /// members and tokens, back up and restore.
     Administration,
 }
 
@@ -80,8 +81,8 @@ impl CreateArgs {
             certificate: self.certificate,
             team: self.team,
             share_percent: self.share_percent,
-            // If the duration overflows, send the maximum, which the server rejects. Sending `None` instead would create a
-            // token that never expires.
+            // If the duration overflows, send the maximum, which the server rejects. Sending `None` instead
+            // would create a token that never expires.
             valid_for: self
                 .valid_for
                 .map(|span| span.try_into().unwrap_or(prost_types::Duration { seconds: i64::MAX, nanos: 0 })),
@@ -123,7 +124,8 @@ pub async fn run(client: &Client, output: Output, command: Command) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// Warns of each pattern that covers no resource and no instance of a template, such as `crm/**` for the resource `crm`.
+/// Warns of each pattern that covers no resource and no instance of a template, such as `crm/**` for the
+/// resource `crm`.
 async fn warn_of_unmatched_patterns(client: &Client, patterns: &[String]) {
     // The token exists already, so a failure must not keep its secret from being printed.
     let Ok(resources) = client.resources().list("").await else { return };

@@ -30,7 +30,8 @@ When the command exits, Tollgate releases the permit with the outcome ok for exi
 (EX_UNAVAILABLE), throttled for 75 (EX_TEMPFAIL), or not-sent if the command could not start. Any other exit gives the \
 outcome unknown, which does not open a circuit.";
 
-/// The exit codes, from sysexits.h, with which a command reports that the vendor failed or throttled the call.
+/// The exit codes, from sysexits.h, with which a command reports that the vendor failed or throttled the
+/// call.
 const EX_UNAVAILABLE: i32 = 69;
 const EX_TEMPFAIL: i32 = 75;
 
@@ -48,7 +49,8 @@ pub async fn release_unless_usable(permit: Permit) -> Result<Permit, Failure> {
 /// Runs `command`, which must not be empty, and releases the permit when the command exits.
 pub async fn run(permit: Permit, command: &[OsString]) -> Result<ExitCode, Failure> {
     let permit = release_unless_usable(permit).await?;
-    // Track the processes that the command leaves behind, so that they can be stopped before the permit is released.
+    // Track the processes that the command leaves behind, so that they can be stopped before the permit is
+    // released.
     let orphans = Orphans::adopt();
     let orphans_to_signal = None;
     let mut child =
@@ -70,8 +72,8 @@ pub async fn run(permit: Permit, command: &[OsString]) -> Result<ExitCode, Failu
     let was_stopped = child.was_stopped() || was_ended_by_signal(status);
     if was_stopped {
         orphans.stop().await;
-        // Report the call as unanswered, so that its slot stays taken while the vendor may still be working on it. Ignore the
-        // exit code, because a script that handles the signal can exit with any code.
+        // Report the call as unanswered, so that its slot stays taken while the vendor may still be working
+        // on it. Ignore the exit code, because a script that handles the signal can exit with any code.
         send_release(permit.release().unanswered()).await;
     } else {
         send_release(permit.release().outcome(outcome(status))).await;
@@ -89,16 +91,16 @@ fn command_with_permit_variables(permit: &Permit, command: &[OsString]) -> Comma
     child
 }
 
-/// Releases the permit. A failed release only prints a warning, so that the command's exit code is kept. The permit then ends
-/// when its lease expires.
+/// Releases the permit. A failed release only prints a warning, so that the command's exit code is kept. The
+/// permit then ends when its lease expires.
 async fn send_release(release: Release) {
     if let Err(error) = release.await {
         eprintln!("warning: the permit was not released: {error}");
     }
 }
 
-/// Whether a signal has ended the command. A shell or a JVM that handles SIGHUP, SIGINT, SIGQUIT or SIGTERM exits with 128 plus the
-/// signal's number, and a shell passes on the SIGKILL of its child in that way too.
+/// Whether a signal has ended the command. A shell or a JVM that handles SIGHUP, SIGINT, SIGQUIT or SIGTERM
+/// exits with 128 plus the signal's number, and a shell passes on the SIGKILL of its child in that way too.
 fn was_ended_by_signal(status: ExitStatus) -> bool {
     const SIGNAL_EXIT_CODES: [i32; 5] = [129, 130, 131, 137, 143];
     status.signal().is_some() || status.code().is_some_and(|code| SIGNAL_EXIT_CODES.contains(&code))
@@ -109,7 +111,8 @@ fn outcome(status: ExitStatus) -> Outcome {
         Some(0) => Outcome::Ok,
         Some(EX_UNAVAILABLE) => Outcome::ServerError,
         Some(EX_TEMPFAIL) => Outcome::Throttled,
-        // The failure is probably the command's own. Blaming the vendor could trip the circuit breaker for all workers.
+        // The failure is probably the command's own. Blaming the vendor could trip the circuit breaker for
+        // all workers.
         _ => Outcome::Unknown,
     }
 }

@@ -1,5 +1,6 @@
-//! Warns about environment variables that look like misspelt settings. They are not errors, because other software uses the prefix
-//! too: Kubernetes, for example, sets `TOLLGATE_PORT` for a service named `tollgate`.
+//! Warns about environment variables that look like misspelt settings. They are not errors, because other
+//! software uses the prefix too: Kubernetes, for example, sets `TOLLGATE_PORT` for a service named
+//! `tollgate`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +11,8 @@ use super::Cli;
 
 const PREFIX: &str = "TOLLGATE_";
 
-/// Environment variables that are valid even without a matching flag: two secrets, and the vendor key's name, which
-/// `tollgate acquire` passes to its child process.
+/// Environment variables that are valid even without a matching flag: two secrets, and the vendor key's name,
+/// which `tollgate acquire` passes to its child process.
 const WITHOUT_FLAGS: [&str; 3] = ["TOLLGATE_TOKEN", "TOLLGATE_TRACES_HEADERS", "TOLLGATE_KEY"];
 
 pub fn warn_about_typos() {
@@ -26,8 +27,8 @@ pub fn warn_about_typos() {
     }
 }
 
-/// Finds misspelt environment variables. Returns each unknown variable with the valid variable that it resembles, unless that
-/// valid variable is set too.
+/// Finds misspelt environment variables. Returns each unknown variable with the valid variable that it
+/// resembles, unless that valid variable is set too.
 fn typos(program: &Command, command: &str, names: &BTreeSet<String>) -> Vec<(String, String)> {
     let Some(command) = program.find_subcommand(command) else { return Vec::new() };
     let mut valid = flags_by_variable(command);
@@ -55,7 +56,8 @@ fn typos(program: &Command, command: &str, names: &BTreeSet<String>) -> Vec<(Str
     typos
 }
 
-/// Normalizes a variable or flag name for comparison. Also strips `PROXY_`, which only some of the proxy's variables have.
+/// Normalizes a variable or flag name for comparison. Also strips `PROXY_`, which only some of the proxy's
+/// variables have.
 fn stem(name: &str) -> String {
     name.to_ascii_uppercase()
         .replace('-', "_")
@@ -64,7 +66,8 @@ fn stem(name: &str) -> String {
         .to_owned()
 }
 
-/// The variables of a command and its subcommands, each with its flag. A variable without a flag maps to itself.
+/// The variables of a command and its subcommands, each with its flag. A variable without a flag maps to
+/// itself.
 fn flags_by_variable(command: &Command) -> BTreeMap<String, String> {
     let flags =
         command.get_arguments().filter_map(|flag| Some((flag.get_env()?.to_str()?, flag.get_long()?)));
@@ -113,7 +116,8 @@ mod tests {
                 warnings.extend(typos(&program, command.get_name(), &environment));
             }
         }
-        // Accept warnings about names that differ only by `PROXY_`, because the node and the proxy have such pairs of settings.
+        // Accept warnings about names that differ only by `PROXY_`, because the node and the proxy have such
+        // pairs of settings.
         let unexpected: BTreeSet<_> =
             warnings.into_iter().filter(|(name, suggestion)| stem(name) != stem(suggestion)).collect();
         assert_eq!(unexpected, BTreeSet::new());

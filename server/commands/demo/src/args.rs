@@ -6,7 +6,8 @@ use crate::{run::Plan, scenario::Vendor};
 
 /// What to show.
 #[derive(Clone, Debug, clap::Args)]
-// Clap names an argument group after its struct. Skip it, because it would clash with that of an enclosing struct `Args`.
+// Clap names an argument group after its struct. Skip it, because it would clash with that of an enclosing
+// struct `Args`.
 #[group(skip)]
 pub struct Args {
     /// Which vendor to imitate.

@@ -1,4 +1,5 @@
-//! Exponential backoff with full jitter (Marc Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015).
+//! Exponential backoff with full jitter (Marc Brooker, "Exponential Backoff And Jitter", AWS Architecture
+//! Blog, 2015).
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait before the nth retry, counted from 0. `random`, from 0 to 1, picks a fraction of the longest wait.
+    /// The wait before the nth retry, counted from 0. `random`, from 0 to 1, picks a fraction of the longest
+    /// wait.
     pub fn delay(&self, retry: u32, random: f64) -> Duration {
         let doubled = self.base.saturating_mul(2u32.saturating_pow(retry));
         doubled.min(self.cap).mul_f64(random)

@@ -1,6 +1,7 @@
 //! Computes the figures that the demo compares.
 //!
-//! A run begins with the ramp-up, in which the workers start one by one. Halfway through, the mock vendor has an outage.
+//! A run begins with the ramp-up, in which the workers start one by one. Halfway through, the mock vendor has
+//! an outage.
 
 use std::{ops::Range, time::Duration};
 
@@ -31,8 +32,8 @@ pub struct Figures {
     pub during_outage: usize,
     /// Calls in the second after the outage. `None` until that second is over.
     pub after_outage: Option<usize>,
-    /// The share of the vendor's capacity that was used. It excludes the ramp-up, the outage, and the window after the outage,
-    /// in which a fleet can catch up. `None` until a window is over.
+    /// The share of the vendor's capacity that was used. It excludes the ramp-up, the outage, and the window
+    /// after the outage, in which a fleet can catch up. `None` until a window is over.
     pub capacity_used: Option<f64>,
     /// Work that was done.
     pub done: u64,
@@ -42,8 +43,8 @@ pub struct Figures {
     pub given_up: u64,
     /// Permits that arrived too late to be used, because the machine was busy.
     pub late_permits: u64,
-    /// The 95th percentile of the latency of interactive tasks, in seconds. It leaves out the tasks that began during
-    /// the ramp-up, the outage or the window after it.
+    /// The 95th percentile of the latency of interactive tasks, in seconds. It leaves out the tasks that
+    /// began during the ramp-up, the outage or the window after it.
     pub interactive_p95: Option<f64>,
 }
 
@@ -51,7 +52,8 @@ pub struct Figures {
 const BURST_AFTER_OUTAGE: Duration = Duration::from_secs(1);
 
 impl Figures {
-    /// Computes the current figures. `window` is the vendor's rate-limit window, and also the length of the ramp-up.
+    /// Computes the current figures. `window` is the vendor's rate-limit window, and also the length of the
+    /// ramp-up.
     pub fn of(vendor: &MockVendor, worker_counts: &WorkerCounts, window: Duration) -> Figures {
         let ledger = vendor.ledger();
         let now = vendor.now();
@@ -89,7 +91,8 @@ fn steady_spans(window: Duration, outage: Option<&Range<Duration>>, now: Duratio
     spans.into_iter().filter(|span| span.start < span.end).collect()
 }
 
-/// The mean share of the capacity that was used, weighted by the spans' lengths. Skips spans without a figure.
+/// The mean share of the capacity that was used, weighted by the spans' lengths. Skips spans without a
+/// figure.
 fn mean_share_used(vendor: &MockVendor, spans: &[Range<Duration>]) -> Option<f64> {
     let mut total_seconds = 0.0;
     let mut used_seconds = 0.0;

@@ -1,11 +1,12 @@
-//! The one-minute demo. A fleet of workers calls a vendor in two runs: first with exponential backoff and jitter alone, and then
-//! with a permit for each call.
+//! The one-minute demo. A fleet of workers calls a vendor in two runs: first with exponential backoff and
+//! jitter alone, and then with a permit for each call.
 //!
-//! The vendor is a strict [`tollgate_mock_vendor`] with a faster clock. Both runs have the same workers, the same tasks, and an
-//! outage in the middle. The workers start one by one during the vendor's first window, so that no initial burst skews the result.
+//! The vendor is a strict [`tollgate_mock_vendor`] with a faster clock. Both runs have the same workers, the
+//! same tasks, and an outage in the middle. The workers start one by one during the vendor's first window, so
+//! that no initial burst skews the result.
 //!
-//! A tenth of the workers is interactive, and pauses after each call. The others do endless bulk work. Only with permits can
-//! interactive calls go first.
+//! A tenth of the workers is interactive, and pauses after each call. The others do endless bulk work. Only
+//! with permits can interactive calls go first.
 //!
 //! The end-to-end tests also use [`WorkerGroup`], in several processes.
 

@@ -31,7 +31,8 @@ const RESOURCE: &str = "vendor/demo";
 /// The interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs the fleet on a cluster that nobody else uses. Reports progress to `on_progress` several times a second.
+/// Runs the fleet on a cluster that nobody else uses. Reports progress to `on_progress` several times a
+/// second.
 ///
 /// # Errors
 /// Fails if the resource or the mock vendor cannot be set up, or if a worker stops with an error.

@@ -38,8 +38,8 @@ pub struct Task {
     pub cost: u64,
 }
 
-/// The minimum dispatch tolerance, which is the time that a worker has to use a permit. If the machine stalls for longer,
-/// permits go unused.
+/// The minimum dispatch tolerance, which is the time that a worker has to use a permit. If the machine stalls
+/// for longer, permits go unused.
 const DISPATCH_TOLERANCE_MIN: Duration = Duration::from_millis(75);
 
 /// The shortest time that a circuit can stay open.
@@ -144,7 +144,8 @@ impl Scenario {
     }
 }
 
-/// Pairs of a page number and the cost that Salesloft documents for that page of a list. Most lists are short.
+/// Pairs of a page number and the cost that Salesloft documents for that page of a list. Most lists are
+/// short.
 const PAGES: [(u32, u64); 8] = [(1, 1), (2, 1), (17, 1), (60, 1), (99, 1), (130, 3), (200, 8), (300, 10)];
 /// The mean of the costs in `PAGES`, which add up to 26.
 const MEAN_PAGE_COST: f64 = 26.0 / PAGES.len() as f64;
@@ -173,7 +174,8 @@ fn fixed_window(amount: u64, window: Duration) -> Kind {
     Kind::FixedWindow(FixedWindow { amount, period: Some(to_wire(window)), anchor, ..FixedWindow::default() })
 }
 
-/// A concurrency limit whose lease outlasts the longest call, because the vendor may still run a crashed worker's call.
+/// A concurrency limit whose lease outlasts the longest call, because the vendor may still run a crashed
+/// worker's call.
 fn slots(slots: u32, longest_call: Duration) -> Kind {
     let lease = Some(to_wire((longest_call * 2).max(Duration::from_secs(5))));
     let grace = Some(to_wire(Duration::from_millis(500)));

@@ -79,8 +79,8 @@ impl VendorClient {
 
     /// Makes one call. A network error counts as a failure of the vendor.
     ///
-    /// `within` is the time for which the call's permit is still valid, if it has one. The mock vendor records the call's
-    /// `label`, and whether it arrived in that time.
+    /// `within` is the time for which the call's permit is still valid, if it has one. The mock vendor
+    /// records the call's `label`, and whether it arrived in that time.
     pub async fn call(&self, task: &Task, label: &str, within: Option<Duration>) -> Reply {
         let call = tokio::time::timeout(RESPONSE_TIMEOUT, self.fetch(task, label, within));
         match call.await {
@@ -90,7 +90,8 @@ impl VendorClient {
         }
     }
 
-    /// Sends the request and reads the whole response. The error says whether the call may have reached the vendor.
+    /// Sends the request and reads the whole response. The error says whether the call may have reached the
+    /// vendor.
     async fn fetch(
         &self,
         task: &Task,

@@ -37,7 +37,8 @@ pub enum Strategy {
 /// The maximum wait for a permit. Only a stalled run reaches it.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// How long a call may be on its way from here to the vendor. With less than this left, a permit is given back.
+/// How long a call may be on its way from here to the vendor. With less than this left, a permit is given
+/// back.
 const TRANSIT_TIME: Duration = Duration::from_millis(10);
 
 /// The pause before a retry if the cluster is unavailable.
@@ -66,8 +67,8 @@ pub enum Role {
 struct FatalError(String);
 
 impl Worker {
-    /// Works from `start` on until it is dropped. Until `ramp_end` it runs only one task, so that a fleet does not begin
-    /// all at once.
+    /// Works from `start` on until it is dropped. Until `ramp_end` it runs only one task, so that a fleet
+    /// does not begin all at once.
     pub async fn work(mut self, start: Instant, ramp_end: Instant) {
         sleep_until(start).await;
         let mut result = self.run_task().await;
@@ -128,8 +129,8 @@ impl Worker {
         Ok(TaskOutcome::GivenUp)
     }
 
-    /// Runs a task through the client's limiter, which retries failed calls. The loop here only starts over if there was
-    /// temporarily no usable permit.
+    /// Runs a task through the client's limiter, which retries failed calls. The loop here only starts over
+    /// if there was temporarily no usable permit.
     async fn run_with_permits(
         &self,
         client: &Client,

@@ -20,7 +20,8 @@ pub struct WorkerCounts {
     pub given_up: u64,
     /// Permits that came too late to be used.
     pub given_back: u64,
-    /// When each interactive task began and ended, counted from the start of its worker group. It includes tasks that were given up.
+    /// When each interactive task began and ended, counted from the start of its worker group. It includes
+    /// tasks that were given up.
     pub interactive: Vec<Range<Duration>>,
     /// The first few errors that stopped workers.
     pub problems: Vec<String>,

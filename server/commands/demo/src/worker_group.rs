@@ -46,7 +46,8 @@ impl WorkerGroupConfig {
         self.scenario.window()
     }
 
-    /// A backoff from one second to one minute, on the vendor's clock, which runs `scenario.speed_up` times as fast.
+    /// A backoff from one second to one minute, on the vendor's clock, which runs `scenario.speed_up` times
+    /// as fast.
     fn backoff(&self) -> Backoff {
         let second = Duration::from_secs(1) / self.scenario.speed_up;
         Backoff { base: second, cap: second * 60, tries: 6 }

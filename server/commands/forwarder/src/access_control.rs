@@ -1,6 +1,8 @@
-//! Keeps the machine's other users away from the forwarder, which sends calls with this user's Tollgate token.
+//! Keeps the machine's other users away from the forwarder, which sends calls with this user's Tollgate
+//! token.
 //!
-//! Linux reports who owns a connection. Elsewhere, the forwarder's URL has a password, which Java does not send.
+//! Linux reports who owns a connection. Elsewhere, the forwarder's URL has a password, which Java does not
+//! send.
 
 use std::{io, net::SocketAddr};
 
@@ -34,7 +36,8 @@ impl AccessControl {
         let user = rustix::process::geteuid().as_raw();
         let mut access_control =
             AccessControl { address, user, password: None, owners: SocketOwners::open() };
-        // Connect to our own port to test whether the system reports owners. If it does not, require a password.
+        // Connect to our own port to test whether the system reports owners. If it does not, require a
+        // password.
         let probe = TcpStream::connect(address).await?;
         if access_control.owner(probe.local_addr()?) != Some(user) {
             access_control.password = Some(format!("tollgate:{:032x}", rand::random::<u128>()));
@@ -50,8 +53,8 @@ impl AccessControl {
     }
 
     pub fn is_own_user(&self, peer: SocketAddr) -> bool {
-        // Also accept the user of a descendant process, because a container's entry point often starts as root and runs its
-        // program as another user.
+        // Also accept the user of a descendant process, because a container's entry point often starts as
+        // root and runs its program as another user.
         self.owner(peer).is_some_and(|owner| owner == self.user || descendant_runs_as(owner))
     }
 

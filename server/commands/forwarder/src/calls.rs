@@ -13,7 +13,8 @@ pub struct Calls {
     pub abandoned: u64,
     /// Calls that were still open when the forwarder ended.
     pub cut_off: u64,
-    /// The whole duration of abandoned and cut-off calls. Only a response shows which part of it was a wait for a permit.
+    /// The whole duration of abandoned and cut-off calls. Only a response shows which part of it was a wait
+    /// for a permit.
     pub unanswered_time: Duration,
     /// The abandoned and cut-off calls that may have changed data at the vendor.
     pub unanswered_writes: u64,

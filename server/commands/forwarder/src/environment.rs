@@ -15,7 +15,8 @@ use super::{
     trust::{DEFAULT_BUNDLE_VARIABLES, OVERRIDING_BUNDLE_VARIABLES, Trust},
 };
 
-/// The variables to set for the program. `access_control` has the forwarder's address, and `trust` has the certificate files.
+/// The variables to set for the program. `access_control` has the forwarder's address, and `trust` has the
+/// certificate files.
 pub fn variables(
     access_control: &AccessControl,
     hosts: &Hosts,
@@ -24,7 +25,8 @@ pub fn variables(
     let origins: Vec<_> = hosts.origins().map(|(_, origin)| origin).collect();
     let user_entries = ["NO_PROXY", "no_proxy"].into_iter().flat_map(env::var).collect::<Vec<_>>().join(",");
     let mut direct_hosts = no_proxy(&user_entries, &origins);
-    // Old versions of axios connect to the proxy themselves, and Node would send that connection through the proxy again.
+    // Old versions of axios connect to the proxy themselves, and Node would send that connection through the
+    // proxy again.
     direct_hosts.push(access_control.address.to_string());
 
     let mut variables = vec![
@@ -57,7 +59,8 @@ pub fn variables(
     variables
 }
 
-/// Appends `http.<url>.sslCAInfo` for each vendor's host to the user's Git settings, because Git ignores `SSL_CERT_FILE`.
+/// Appends `http.<url>.sslCAInfo` for each vendor's host to the user's Git settings, because Git ignores
+/// `SSL_CERT_FILE`.
 pub fn git_variables(hosts: &Hosts, trust: &Trust) -> Vec<(String, OsString)> {
     let existing_count = non_empty_variable("GIT_CONFIG_COUNT").unwrap_or_else(|| "0".into());
     let Ok(existing_count) = existing_count.to_string_lossy().parse::<u32>() else {
@@ -79,8 +82,8 @@ pub fn git_variables(hosts: &Hosts, trust: &Trust) -> Vec<(String, OsString)> {
     variables
 }
 
-/// The pattern by which Git matches the origin's hosts. An origin with a tenant, such as `https://{tenant}.shop.example`,
-/// has one host for each customer.
+/// The pattern by which Git matches the origin's hosts. An origin with a tenant, such as
+/// `https://{tenant}.shop.example`, has one host for each customer.
 fn git_url(origin: &OriginPattern) -> String {
     let host = origin.base().host();
     let port = origin.base().port();
@@ -106,7 +109,8 @@ fn python_path(trust: &Trust) -> OsString {
 
 /// Appends the directory with the settings that make PHP trust the forwarder.
 fn php_ini_directories(trust: &Trust) -> OsString {
-    // Add the colon even if the variable is unset. PHP reads the resulting empty entry as its default directory.
+    // Add the colon even if the variable is unset. PHP reads the resulting empty entry as its default
+    // directory.
     let mut path = env::var_os("PHP_INI_SCAN_DIR").unwrap_or_default();
     path.push(":");
     path.push(trust.directory());
@@ -117,9 +121,9 @@ fn non_empty_variable(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }
 
-/// Builds the program's `NO_PROXY` list from loopback and the user's entries. Drops each entry that could match a vendor's
-/// host, because calls to that host would bypass Tollgate. The forwarder itself still applies the user's whole list when it
-/// connects to other hosts.
+/// Builds the program's `NO_PROXY` list from loopback and the user's entries. Drops each entry that could
+/// match a vendor's host, because calls to that host would bypass Tollgate. The forwarder itself still
+/// applies the user's whole list when it connects to other hosts.
 fn no_proxy(user_entries: &str, origins: &[&OriginPattern]) -> Vec<String> {
     let entries = format!("localhost,127.0.0.1,::1,{}", user_entries.to_ascii_lowercase());
     let mut kept = Vec::new();
@@ -131,8 +135,8 @@ fn no_proxy(user_entries: &str, origins: &[&OriginPattern]) -> Vec<String> {
     kept
 }
 
-/// Whether any HTTP library might match this `NO_PROXY` entry to the origin. Libraries differ, so suffixes, wildcards and IP
-/// ranges all count.
+/// Whether any HTTP library might match this `NO_PROXY` entry to the origin. Libraries differ, so suffixes,
+/// wildcards and IP ranges all count.
 fn may_cover(entry: &str, origin: &OriginPattern) -> bool {
     let host = origin.base().host();
     let port = format!(":{}", origin.base().port());

@@ -17,10 +17,12 @@ pub enum StartError {
     /// The files for the program cannot be written.
     #[error("cannot write certificates to {directory}: {0}; set TMPDIR to a writable directory", directory = env::temp_dir().display())]
     Files(io::Error),
-    /// The resource serves many customers, but the host in this `RESOURCE=HOST` argument lacks the `{tenant}` placeholder.
+    /// The resource serves many customers, but the host in this `RESOURCE=HOST` argument lacks the `{tenant}`
+    /// placeholder.
     #[error("{0}: the host must begin with {TENANT}")]
     MissingTenant(String),
-    /// The host in this `RESOURCE=HOST` argument has the `{tenant}` placeholder, but the resource serves only one account.
+    /// The host in this `RESOURCE=HOST` argument has the `{tenant}` placeholder, but the resource serves only
+    /// one account.
     #[error("{0}: the host must not begin with {TENANT}")]
     UnexpectedTenant(String),
     /// Two resources have the same origin.

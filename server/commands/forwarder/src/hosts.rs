@@ -1,7 +1,7 @@
 //! The vendors' hosts, and the upstream that a call to each of them goes to.
 //!
-//! For example, an upstream has the origin `https://{tenant}.shop.example` and the path `/shop/{tenant}` at the Tollgate proxy.
-//! A call to `https://acme.shop.example/orders` then goes to `/shop/acme/orders`.
+//! For example, an upstream has the origin `https://{tenant}.shop.example` and the path `/shop/{tenant}` at
+//! the Tollgate proxy. A call to `https://acme.shop.example/orders` then goes to `/shop/acme/orders`.
 
 use http::uri::Scheme;
 use tollgate_proxy_api::upstreams::Addresses;
@@ -23,7 +23,8 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// Reads an item of the response to `GET /_upstreams/NAME`. Returns `None` if it has no origin or an invalid one.
+    /// Reads an item of the response to `GET /_upstreams/NAME`. Returns `None` if it has no origin or an
+    /// invalid one.
     pub fn read(name: &str, item: &Addresses) -> Option<Upstream> {
         let origins = item.origins.iter().map(|origin| origin.parse().ok());
         Some(Upstream {
@@ -58,7 +59,8 @@ impl Upstream {
         &self.origins[0]
     }
 
-    /// The start of the paths that the proxy can reach at the vendor, such as `/drive` for `https://apis.example/drive`.
+    /// The start of the paths that the proxy can reach at the vendor, such as `/drive` for
+    /// `https://apis.example/drive`.
     fn vendor_path(&self) -> &str {
         self.own_origin().path()
     }

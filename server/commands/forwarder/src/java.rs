@@ -28,7 +28,8 @@ pub fn options(forwarder: SocketAddr, no_proxy: &[String], store: &Path) -> Stri
     options.join(" ")
 }
 
-/// Converts `NO_PROXY` entries to Java's syntax. For example, `.corp.example` becomes `corp.example|*.corp.example`.
+/// Converts `NO_PROXY` entries to Java's syntax. For example, `.corp.example` becomes
+/// `corp.example|*.corp.example`.
 fn non_proxy_hosts(no_proxy: &[String]) -> String {
     let mut direct_hosts = Vec::new();
     for entry in no_proxy {
@@ -87,8 +88,9 @@ fn home_on_path() -> Option<PathBuf> {
     Some(java.parent()?.parent()?.to_owned())
 }
 
-/// Extracts a trust store's certificates by scanning for the two bytes that start a long DER sequence. This needs no parser for
-/// the store, because both JKS and PKCS #12 without a password hold certificates as plain DER.
+/// Extracts a trust store's certificates by scanning for the two bytes that start a long DER sequence. This
+/// needs no parser for the store, because both JKS and PKCS #12 without a password hold certificates as plain
+/// DER.
 fn certificates_in(store: &Path) -> Vec<CertificateDer<'static>> {
     const LONG_SEQUENCE: [u8; 2] = [0x30, 0x82];
     let mut certificates = Vec::new();

@@ -5,8 +5,9 @@
 //!         ──CONNECT other host──────▶ forwarder ─────────────untouched─────────▶ other host
 //! ```
 //!
-//! The forwarder decrypts the calls to vendors, and sends them to the Tollgate proxy as ordinary requests. So that proxy, which
-//! many programs share, needs no certificate authority, and never connects to a host that a caller has chosen.
+//! The forwarder decrypts the calls to vendors, and sends them to the Tollgate proxy as ordinary requests. So
+//! that proxy, which many programs share, needs no certificate authority, and never connects to a host that a
+//! caller has chosen.
 
 mod access_control;
 mod calls;
@@ -55,8 +56,8 @@ pub use self::{
     proxy::TollgateProxy,
 };
 
-/// After this time, the forwarder warns about resources that have had no calls. The final summary would be too late for a
-/// program that runs for weeks.
+/// After this time, the forwarder warns about resources that have had no calls. The final summary would be
+/// too late for a program that runs for weeks.
 const FIRST_CALL_WITHIN: Duration = Duration::from_secs(300);
 
 /// How long the processes that a program leaves behind are served.
@@ -64,8 +65,9 @@ pub const LINGER_TIME: Duration = Duration::from_secs(30);
 
 /// How long the forwarder waits for open connections after the program has ended.
 ///
-/// On Linux, it only needs a moment to see how they close, for its warnings. Other systems cannot track the processes that the
-/// program has left behind, so an open connection may belong to one of them, and gets the whole `LINGER_TIME`.
+/// On Linux, it only needs a moment to see how they close, for its warnings. Other systems cannot track the
+/// processes that the program has left behind, so an open connection may belong to one of them, and gets the
+/// whole `LINGER_TIME`.
 const CLOSING_TIME: Duration =
     if cfg!(target_os = "linux") { Duration::from_millis(250) } else { LINGER_TIME };
 
@@ -128,10 +130,11 @@ impl Forwarder {
         self.report.warn_once(warning);
     }
 
-    /// Serves the program until `end`, and then prints a summary of its calls. The program must have started already, or it would
-    /// inherit the forwarder's limit of open files.
+    /// Serves the program until `end`, and then prints a summary of its calls. The program must have started
+    /// already, or it would inherit the forwarder's limit of open files.
     pub async fn serve<T>(&self, end: impl Future<Output = T>) -> T {
-        // Each HTTP/1.1 connection to the proxy takes a file, so calls beyond the spare files must share an HTTP/2 connection.
+        // Each HTTP/1.1 connection to the proxy takes a file, so calls beyond the spare files must share an
+        // HTTP/2 connection.
         if let Some(spare_files) = open_files::raise_limit() {
             self.proxy.multiplex_beyond(spare_files);
         }
@@ -153,7 +156,8 @@ impl Forwarder {
     async fn close_connections(&self) {
         self.connections.close();
         let _ = timeout(CLOSING_TIME, self.connections.wait()).await;
-        // Cancel the calls that are still open, and wait until they are dropped, so that the summary counts them.
+        // Cancel the calls that are still open, and wait until they are dropped, so that the summary counts
+        // them.
         self.report.begin_shutdown();
         self.shutdown.cancel();
         self.connections.wait().await;
@@ -183,8 +187,8 @@ impl Forwarder {
         let is_own_user = self.access_control.is_own_user(peer);
         let failed_stream =
             serve_http(TokioIo::new(stream), |request| self.clone().forward(request, is_own_user)).await;
-        // If forwarding has failed, reset the connection by closing it with a linger time of zero. That resembles a refused
-        // connection, whereas an HTTP error would seem to come from the host.
+        // If forwarding has failed, reset the connection by closing it with a linger time of zero. That
+        // resembles a refused connection, whereas an HTTP error would seem to come from the host.
         if let Some(stream) = failed_stream {
             let _ = SockRef::from(stream.inner()).set_linger(Some(Duration::ZERO));
         }

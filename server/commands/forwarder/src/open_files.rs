@@ -1,5 +1,5 @@
-//! The limit of open files. A call takes one file in the program that `tollgate run` has started, but up to two in the
-//! forwarder: the connection from the program, and that to the Tollgate proxy.
+//! The limit of open files. A call takes one file in the program that `tollgate run` has started, but up to
+//! two in the forwarder: the connection from the program, and that to the Tollgate proxy.
 
 use std::io;
 
@@ -12,8 +12,8 @@ const OWN_FILES: u64 = 32;
 /// Connections to the proxy may always use 1/64 of the limit, even if no file descriptors are spare.
 const MINIMUM_SHARE_DIVISOR: u64 = 64;
 
-/// Raises this process's limit as far as possible. Returns how many files are left for connections to the Tollgate proxy when the
-/// program uses all of its own, or `None` if there is no limit.
+/// Raises this process's limit as far as possible. Returns how many files are left for connections to the
+/// Tollgate proxy when the program uses all of its own, or `None` if there is no limit.
 pub fn raise_limit() -> Option<u64> {
     let program_limit = open_files::limit()?;
     let limit = open_files::raise_limit()?;

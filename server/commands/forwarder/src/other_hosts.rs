@@ -1,5 +1,5 @@
-//! Forwards the connections that the program of `tollgate run` opens to hosts other than the vendors'. They bypass the Tollgate
-//! proxy, and go through the user's own forward proxy if there is one.
+//! Forwards the connections that the program of `tollgate run` opens to hosts other than the vendors'. They
+//! bypass the Tollgate proxy, and go through the user's own forward proxy if there is one.
 
 use std::time::Duration;
 
@@ -78,7 +78,8 @@ impl OtherHosts {
         }
     }
 
-    /// Sends a request other than CONNECT on a new connection. After an upgrade, such as to WebSocket, relays the raw bytes.
+    /// Sends a request other than CONNECT on a new connection. After an upgrade, such as to WebSocket, relays
+    /// the raw bytes.
     async fn send(
         &self,
         target: &Origin,
@@ -100,7 +101,8 @@ impl OtherHosts {
         Ok(response.map(|_| Body::default()))
     }
 
-    /// Connects to the host or to the user's proxy, and rewrites the request's URL and headers for that recipient.
+    /// Connects to the host or to the user's proxy, and rewrites the request's URL and headers for that
+    /// recipient.
     async fn address_and_connect(
         &self,
         target: &Origin,
@@ -120,7 +122,8 @@ impl OtherHosts {
                 self.tcp.clone().oneshot(proxy.url).await?.into()
             }
             proxy => {
-                // The request goes to the host itself, directly or through a tunnel, so it needs only its path and query.
+                // The request goes to the host itself, directly or through a tunnel, so it needs only its
+                // path and query.
                 *request.uri_mut() =
                     request.uri().path_and_query().cloned().map_or_else(Uri::default, Uri::from);
                 let stream = self.connect(target, proxy).await?;

@@ -1,4 +1,5 @@
-//! Asks Linux which user owns a connection or a process, so that the forwarder can keep the machine's other users out.
+//! Asks Linux which user owns a connection or a process, so that the forwarder can keep the machine's other
+//! users out.
 //!
 //! A connection's owner comes from a binary query over a netlink socket, and a process's owner from `/proc`.
 
@@ -27,7 +28,8 @@ const ADDRESS_PADDING: [u8; 12] = [0; 12];
 const ANY_INTERFACE: [u8; 4] = [0; 4];
 const NO_COOKIE: [u8; 8] = [0xff; 8];
 
-// The response is a `nlmsghdr` of 16 bytes and an `inet_diag_msg` of 72 bytes. The ranges are the positions of its fields.
+// The response is a `nlmsghdr` of 16 bytes and an `inet_diag_msg` of 72 bytes. The ranges are the positions
+// of its fields.
 const RESPONSE_BYTES: usize = 88;
 const MESSAGE_TYPE: Range<usize> = 4..6;
 const PORTS: Range<usize> = 20..24;
@@ -110,7 +112,8 @@ pub fn descendant_runs_as(user: u32) -> bool {
         }
     }
     for id in processes_of_user {
-        // Bound the walk up the tree, because a process id that was reused during the scan could form a cycle.
+        // Bound the walk up the tree, because a process id that was reused during the scan could form a
+        // cycle.
         let mut ancestors = successors(Some(&id), |id| parent_by_id.get(id)).take(parent_by_id.len());
         if ancestors.any(|ancestor| *ancestor == std::process::id()) {
             return true;
@@ -119,7 +122,8 @@ pub fn descendant_runs_as(user: u32) -> bool {
     false
 }
 
-/// The last number in a line of `/proc/PID/status`. For `Uid:`, that is the file-system user, who owns the process's new sockets.
+/// The last number in a line of `/proc/PID/status`. For `Uid:`, that is the file-system user, who owns the
+/// process's new sockets.
 fn last_number(status: &str, field: &str) -> Option<u32> {
     let values = status.lines().find_map(|line| line.strip_prefix(field))?;
     values.split_whitespace().last()?.parse().ok()

@@ -15,7 +15,8 @@ use tokio::{
 use tollgate_net::http_client::{Body, HttpClient};
 use tollgate_vendors::route::Origin;
 
-/// The proxy leaves a larger body unread while its call waits, which would block the other calls of a shared connection.
+/// The proxy leaves a larger body unread while its call waits, which would block the other calls of a shared
+/// connection.
 const SHARED_BODY_BYTES_MAX: u64 = 1 << 30;
 
 /// The proxy accepts only 16 KiB of headers with HTTP/2, including an overhead for each header.
@@ -41,7 +42,8 @@ impl TollgateProxy {
         TollgateProxy { url, headers, http1, spare_files: OnceLock::new(), http2: OnceCell::new() }
     }
 
-    /// Sets how many calls may wait on their own HTTP/1.1 connections before further calls share an HTTP/2 connection.
+    /// Sets how many calls may wait on their own HTTP/1.1 connections before further calls share an HTTP/2
+    /// connection.
     pub(super) fn multiplex_beyond(&self, connections: u64) {
         let permits = connections.min(Semaphore::MAX_PERMITS as u64) as usize;
         self.spare_files.get_or_init(|| Semaphore::new(permits));
@@ -60,8 +62,8 @@ impl TollgateProxy {
         self.http1.request(request).await
     }
 
-    /// Tries HTTP/2 with a request that reaches no vendor. Returns `None` if HTTP/2 does not work. Fails if the proxy is
-    /// down, so that a later call tries again.
+    /// Tries HTTP/2 with a request that reaches no vendor. Returns `None` if HTTP/2 does not work. Fails if
+    /// the proxy is down, so that a later call tries again.
     async fn probe_http2(&self) -> Result<Option<HttpClient>, Error> {
         let http2 = self.http1.with_http2();
         let Ok(mut request) = Request::get(format!("{}/_upstreams/", self.url)).body(Body::default()) else {

@@ -1,4 +1,5 @@
-//! Prints warnings and the summary of a run on standard error. A message states only what the forwarder has observed.
+//! Prints warnings and the summary of a run on standard error. A message states only what the forwarder has
+//! observed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,7 +99,8 @@ impl Report {
         }
     }
 
-    /// Prints why another host has failed, because the program sees only a reset. Only the first few hosts are named.
+    /// Prints why another host has failed, because the program sees only a reset. Only the first few hosts
+    /// are named.
     pub fn warn_of_failed_host(&self, target: &Origin, cause: &str) {
         let mut state = self.0.lock();
         if state.failed_hosts.len() < HOSTS_MAX && state.failed_hosts.insert(host_name(target)) {
@@ -112,8 +114,9 @@ impl Report {
         self.warn_once(format!("the program rejected the certificate for {host}; {CERTIFICATE_ADVICE}"));
     }
 
-    /// Warns that the program may have rejected the certificate, which Node.js does by just closing the connection. Stays
-    /// silent if the host has already had a call, because programs also close spare connections.
+    /// Warns that the program may have rejected the certificate, which Node.js does by just closing the
+    /// connection. Stays silent if the host has already had a call, because programs also close spare
+    /// connections.
     pub fn warn_of_unused_connection(&self, target: &Origin) {
         let mut state = self.0.lock();
         let host = host_name(target);
@@ -124,7 +127,8 @@ impl Report {
         state.warn_once(format!("the program closed its connection to {host} before a call, so it may have rejected the certificate; {CERTIFICATE_ADVICE}"));
     }
 
-    /// From now on, an unanswered call counts as cut off by the forwarder, and not as abandoned by the program.
+    /// From now on, an unanswered call counts as cut off by the forwarder, and not as abandoned by the
+    /// program.
     pub fn begin_shutdown(&self) {
         self.0.lock().is_shutting_down = true;
     }
@@ -180,7 +184,8 @@ impl OpenCall<'_> {
         let resource = self.resource;
         let mut state = self.report.0.lock();
         state.resource_mut(resource).calls.count_response(status, headers);
-        // Warn about errors from Tollgate. Skip the `PROXY_*` codes, which the forwarder has produced and printed itself.
+        // Warn about errors from Tollgate. Skip the `PROXY_*` codes, which the forwarder has produced and
+        // printed itself.
         if let Some(code) = text(headers, "tollgate-error")
             && !code.starts_with("PROXY_")
         {
@@ -231,7 +236,8 @@ fn host_name(target: &Origin) -> String {
     target.authority().as_str().trim_end_matches(":443").to_owned()
 }
 
-/// The first few hosts of a set that may be huge. It keeps one host more than a message names, to know that there are others.
+/// The first few hosts of a set that may be huge. It keeps one host more than a message names, to know that
+/// there are others.
 #[derive(Default)]
 struct HostSample {
     names: BTreeSet<String>,

@@ -1,7 +1,8 @@
-//! The certificate authority of one run, and the files that make the program trust it. Its key never leaves memory.
+//! The certificate authority of one run, and the files that make the program trust it. Its key never leaves
+//! memory.
 //!
-//! The forwarder of `tollgate run` decrypts the program's HTTPS calls to vendors, so it must issue certificates for their
-//! hosts.
+//! The forwarder of `tollgate run` decrypts the program's HTTPS calls to vendors, so it must issue
+//! certificates for their hosts.
 
 use std::{
     collections::HashSet,
@@ -35,17 +36,18 @@ use tollgate_runtime::clock;
 
 use super::{StartError, hosts::Hosts, java};
 
-/// The variables that name a library's default certificates. A program's own settings take precedence over them.
+/// The variables that name a library's default certificates. A program's own settings take precedence over
+/// them.
 pub const DEFAULT_BUNDLE_VARIABLES: [&str; 4] =
     ["SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS", "DENO_CERT", "HTTPLIB2_CA_CERTS"];
 
-/// The variables that override a program's own settings, such as `session.verify` of requests or `http.sslCAInfo` of Git. The
-/// program gets them only if the user has set them.
+/// The variables that override a program's own settings, such as `session.verify` of requests or
+/// `http.sslCAInfo` of Git. The program gets them only if the user has set them.
 pub const OVERRIDING_BUNDLE_VARIABLES: [&str; 4] =
     ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE", "GIT_SSL_CAINFO"];
 
-/// Where Debian, Red Hat, SUSE, and Alpine and macOS keep their bundle. `rustls_native_certs` reads none of them if
-/// `SSL_CERT_FILE` is set.
+/// Where Debian, Red Hat, SUSE, and Alpine and macOS keep their bundle. `rustls_native_certs` reads none of
+/// them if `SSL_CERT_FILE` is set.
 const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -87,8 +89,8 @@ impl Trust {
         Ok(trust)
     }
 
-    /// Writes the certificates and the settings for each language. Everyone may read them, because they hold no secret and the
-    /// program may run as another user.
+    /// Writes the certificates and the settings for each language. Everyone may read them, because they hold
+    /// no secret and the program may run as another user.
     fn write_files(&self, java_certificates: &[CertificateDer<'static>]) -> io::Result<()> {
         let authority = CertificateDer::from_pem_slice(self.authority.certificate.as_bytes())
             .map_err(io::Error::other)?;
@@ -123,12 +125,14 @@ impl Trust {
         self.directory.path().join("certificates.jks")
     }
 
-    /// Deletes the files now, because the destructor of `TempDir` does not run if the process ends by a signal.
+    /// Deletes the files now, because the destructor of `TempDir` does not run if the process ends by a
+    /// signal.
     pub fn remove_files(&self) {
         let _ = fs::remove_dir_all(self.directory.path());
     }
 
-    /// Issues a certificate for one connection. There is no cache, because issuing costs less than the handshake.
+    /// Issues a certificate for one connection. There is no cache, because issuing costs less than the
+    /// handshake.
     pub fn server_config(&self, host: &str) -> Result<Arc<ServerConfig>, BoxError> {
         let issued =
             self.authority.issue(vec![host.to_owned()], Usage::Server, Validity::days(clock::wall(), 1))?;
@@ -168,7 +172,8 @@ fn system_and_user_certificates() -> Vec<CertificateDer<'static>> {
     certificates
 }
 
-/// Reads the certificates in a PEM file, or in a directory of such files, which Python's requests also accepts.
+/// Reads the certificates in a PEM file, or in a directory of such files, which Python's requests also
+/// accepts.
 fn read_certificates(path: &Path) -> Vec<CertificateDer<'static>> {
     let files = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),

@@ -1,8 +1,8 @@
 //! Passes the calls that the program of `tollgate run` makes to a vendor's host on to the Tollgate proxy.
 //!
-//! The program opens a tunnel with CONNECT. `serve_tunnel` decrypts it, and hands each request to `call_vendor`, which sends a
-//! request for `https://api.crm.example/contacts` to a URL such as `http://PROXY/crm/contacts`.
-//! An upstream's *base path* is its path at the proxy, here `/crm`.
+//! The program opens a tunnel with CONNECT. `serve_tunnel` decrypts it, and hands each request to
+//! `call_vendor`, which sends a request for `https://api.crm.example/contacts` to a URL such as
+//! `http://PROXY/crm/contacts`. An upstream's *base path* is its path at the proxy, here `/crm`.
 
 use std::{
     error::Error as _,
@@ -58,7 +58,8 @@ impl Forwarder {
 
     fn report_failed_handshake(&self, error: &io::Error, target: &Origin) {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            // A program that distrusts the certificate sends an alert. An unencrypted alert shows up as a `DecryptError`.
+            // A program that distrusts the certificate sends an alert. An unencrypted alert shows up as a
+            // `DecryptError`.
             Some(rustls::Error::AlertReceived(_) | rustls::Error::DecryptError) => {
                 self.report.warn_of_rejected_certificate(target)
             }
@@ -94,7 +95,8 @@ impl Forwarder {
         handshake.into_stream(config).await
     }
 
-    /// Rewrites a request for a vendor to the upstream's URL at the Tollgate proxy, sends it, and counts it for the summary.
+    /// Rewrites a request for a vendor to the upstream's URL at the Tollgate proxy, sends it, and counts it
+    /// for the summary.
     pub(super) async fn call_vendor(
         &self,
         target: &Origin,
@@ -136,14 +138,15 @@ impl Forwarder {
 
     /// Turns the headers of a request to the vendor into those of a request to the Tollgate proxy.
     fn rewrite_headers(&self, headers: &mut HeaderMap, base_path: HeaderValue) {
-        // Remove the hop-by-hop headers, except two. `Upgrade` lets the proxy explain why it refuses a WebSocket. Without
-        // `Transfer-Encoding`, hyper would not send the chunked body of a GET.
+        // Remove the hop-by-hop headers, except two. `Upgrade` lets the proxy explain why it refuses a
+        // WebSocket. Without `Transfer-Encoding`, hyper would not send the chunked body of a GET.
         let kept =
             [UPGRADE, TRANSFER_ENCODING].map(|name| headers.get(&name).cloned().map(|value| (name, value)));
         remove_hop_by_hop(headers);
         headers.remove(HOST);
         headers.extend(kept.into_iter().flatten());
-        // Say where the upstream's path ends, because the vendor's path after it could spell another upstream's name.
+        // Say where the upstream's path ends, because the vendor's path after it could spell another
+        // upstream's name.
         headers.insert("tollgate-base-path", base_path);
         headers.extend(self.proxy.headers.clone());
     }
@@ -215,6 +218,7 @@ fn is_broken_upload(error: &Error) -> bool {
     let Some(cause) = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>()) else {
         return false;
     };
-    // hyper reports a failed request body as a "user" error. Its source is the error of the program's connection.
+    // hyper reports a failed request body as a "user" error. Its source is the error of the program's
+    // connection.
     cause.is_user() && cause.source().is_some_and(|body_error| body_error.is::<hyper::Error>())
 }

@@ -1,7 +1,8 @@
-//! The rows that earlier files of results list as sent. Those files keep a row's fields after the proxy has erased its response.
+//! The rows that earlier files of results list as sent. Those files keep a row's fields after the proxy has
+//! erased its response.
 //!
-//! A file of results is the copy of the user's file that `tollgate import` writes, with added columns for each row's outcome.
-//! Each row is sent as one call, which has an id at the proxy.
+//! A file of results is the copy of the user's file that `tollgate import` writes, with added columns for
+//! each row's outcome. Each row is sent as one call, which has an id at the proxy.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,7 +21,8 @@ pub struct Archive {
     rows: Vec<ArchivedRow>,
     /// The index in `rows` for each call id.
     by_call: HashMap<String, usize>,
-    /// For each idempotency key that the current run would give a row: the row's index in `rows`, and its request's digest.
+    /// For each idempotency key that the current run would give a row: the row's index in `rows`, and its
+    /// request's digest.
     by_key: HashMap<String, (usize, Digest)>,
     request_digests: HashSet<Digest>,
     /// The requests that are listed as `changed` versions of a known call.
@@ -34,7 +36,8 @@ pub struct Archive {
 pub struct ArchivedRow {
     /// The row's state and call.
     pub listed_result: ListedResult,
-    /// Identifies the [record](Request::record_hash) at the vendor, such as a contact, that the row writes to.
+    /// Identifies the [record](Request::record_hash) at the vendor, such as a contact, that the row writes
+    /// to.
     pub record: Option<Digest>,
     /// The byte range of the row's added cells in the temporary file.
     cells: Range<u64>,
@@ -55,8 +58,9 @@ impl Archive {
         })
     }
 
-    /// Adds a file of results. Add the newest file first. The other arguments are those of the current run: `label` has its
-    /// import and tag, on which idempotency keys depend, and `fields` are the fields of a response that get a column.
+    /// Adds a file of results. Add the newest file first. The other arguments are those of the current run:
+    /// `label` has its import and tag, on which idempotency keys depend, and `fields` are the fields of a
+    /// response that get a column.
     pub fn add(
         &mut self,
         sheet: &Sheet,
@@ -65,14 +69,15 @@ impl Archive {
         fields: &[Field],
     ) -> Result<()> {
         let listed_results = ListedResults::new(sheet, label, fields);
-        // The mapping turns a row into a request. It may fail for an earlier file, which can lack a column, or for single rows.
-        // Such rows get no key, but can still be found by their call ids.
+        // The mapping turns a row into a request. It may fail for an earlier file, which can lack a column,
+        // or for single rows. Such rows get no key, but can still be found by their call ids.
         let mapping = mapping.for_results(sheet).ok();
         let mut keys = KeyGenerator::new(&label.import, &label.tag);
         for row in sheet.rows()? {
             let row = row?;
             let request = mapping.as_ref().and_then(|mapping| mapping.request(&row).ok().flatten());
-            // Do this even for rows that are skipped below, because a key depends on the number of equal rows before it.
+            // Do this even for rows that are skipped below, because a key depends on the number of equal rows
+            // before it.
             let key = request.as_ref().and_then(|request| keys.next(request, row.number).ok());
             let Some(listed_result) = listed_results.read(&row) else { continue };
             if listed_result.state == ListedState::Changed && listed_result.call.is_some() {
@@ -99,7 +104,8 @@ impl Archive {
         Ok(())
     }
 
-    /// The row in which a newer file has listed the same call. A result without a call id is matched by its idempotency key.
+    /// The row in which a newer file has listed the same call. A result without a call id is matched by its
+    /// idempotency key.
     fn find_same_call(&self, listed_result: &ListedResult, key: Option<&str>) -> Option<usize> {
         match &listed_result.call {
             Some(call) => self.find_by_call(call),
@@ -124,7 +130,8 @@ impl Archive {
         Ok(index)
     }
 
-    /// Takes an older file's cells if only that file has the whole result: a response, and a column for each wanted field.
+    /// Takes an older file's cells if only that file has the whole result: a response, and a column for each
+    /// wanted field.
     fn fill_missing_result(
         &mut self,
         index: usize,
@@ -154,7 +161,8 @@ impl Archive {
         self.by_key.get(key).copied()
     }
 
-    /// The idempotency keys that the current run would give the rows, each with the position of its newest row.
+    /// The idempotency keys that the current run would give the rows, each with the position of its newest
+    /// row.
     pub fn keys(&self) -> impl Iterator<Item = (usize, &str)> {
         self.by_key.iter().map(|(key, (index, _))| (*index, key.as_str()))
     }

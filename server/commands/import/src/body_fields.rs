@@ -2,7 +2,8 @@
 
 use crate::{Options, Result, Sheet};
 
-/// The name of each column's field. The columns `in_method_or_url` become no field, unless the user renames them.
+/// The name of each column's field. The columns `in_method_or_url` become no field, unless the user renames
+/// them.
 pub fn field_names(
     sheet: &Sheet,
     options: &Options,

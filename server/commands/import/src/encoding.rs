@@ -1,8 +1,8 @@
 //! Guesses the encoding of a file that is not Unicode, and refuses a doubtful guess.
 //!
-//! `chardetng` always names an encoding. It is often wrong if the only evidence is a few personal names, and it knows neither
-//! Mac Roman nor the Latin code pages of DOS. So its guess counts only if the decoded words look like words.
-//! Any guess but Windows-1252 also needs many words.
+//! `chardetng` always names an encoding. It is often wrong if the only evidence is a few personal names, and
+//! it knows neither Mac Roman nor the Latin code pages of DOS. So its guess counts only if the decoded words
+//! look like words. Any guess but Windows-1252 also needs many words.
 
 use std::{
     collections::BTreeSet,
@@ -94,7 +94,8 @@ impl Encoding {
         Err(guess.describe_doubt(sample.unwrap_or_default()))
     }
 
-    /// Whether there are many words, all are well formed in this encoding, and each half of them leads to the same guess.
+    /// Whether there are many words, all are well formed in this encoding, and each half of them leads to the
+    /// same guess.
     fn is_evident(self, words: &[Vec<u8>]) -> bool {
         words.len() >= WORDS_MIN
             && self.misspelt_words(words, spelling::is_well_formed).is_empty()
@@ -107,7 +108,8 @@ impl Encoding {
         words.filter(|word| !self.decode(word).is_some_and(|text| is_correct(&text))).collect()
     }
 
-    /// Builds the error that shows a word in this encoding and in the common ones, so that the user can choose.
+    /// Builds the error that shows a word in this encoding and in the common ones, so that the user can
+    /// choose.
     fn describe_doubt(self, word: &[u8]) -> String {
         let mut message = "the file is not UTF-8, and its encoding is uncertain; save it as CSV UTF-8, or pass the --encoding that shows this word correctly:".to_owned();
         let others = COMMON_ENCODINGS.into_iter().map(Encoding).filter(|other| *other != self);
@@ -129,8 +131,9 @@ impl Encoding {
 
 /// Whether few enough of `words` are `foreign`, which means misspelt when they are read as Windows-1252.
 fn looks_western(words: &[Vec<u8>], foreign: &[&[u8]]) -> bool {
-    // Count separately the words that read differently in similar encodings, and allow at most a third of them to look
-    // foreign. Most Hungarian or Turkish words are the same in Windows-1252, so the overall count would hide the errors.
+    // Count separately the words that read differently in similar encodings, and allow at most a third of
+    // them to look foreign. Most Hungarian or Turkish words are the same in Windows-1252, so the overall
+    // count would hide the errors.
     let ambiguous_count = words.iter().filter(|word| is_ambiguous(word)).count();
     let ambiguous_foreign_count = foreign.iter().filter(|word| is_ambiguous(word)).count();
     foreign.len() <= words.len() / FOREIGN_ONE_IN && ambiguous_foreign_count <= ambiguous_count / 3
@@ -154,7 +157,8 @@ fn detect<'w>(words: impl Iterator<Item = &'w Vec<u8>>, domain: Option<&[u8]>) -
     Encoding(detector.guess(domain, Utf8Detection::Deny))
 }
 
-/// The different words with bytes beyond ASCII. A word that each row repeats is no better evidence than a single word.
+/// The different words with bytes beyond ASCII. A word that each row repeats is no better evidence than a
+/// single word.
 fn non_ascii_words(file: impl Read) -> Result<Vec<Vec<u8>>> {
     let mut words = BTreeSet::new();
     let mut word = Vec::<u8>::new();

@@ -14,8 +14,8 @@ pub fn unescape(text: &str) -> &str {
 
 /// Removes the apostrophe before a phone number.
 ///
-/// An import's results escape `+49…` as `'+49…`. If the user deletes their `tollgate_*` columns and imports the file again,
-/// nothing else shows that its cells are escaped.
+/// An import's results escape `+49…` as `'+49…`. If the user deletes their `tollgate_*` columns and imports
+/// the file again, nothing else shows that its cells are escaped.
 pub fn unescape_phone_number(text: &str) -> &str {
     let is_phone_number = text.strip_prefix("'+").is_some_and(starts_with_digit);
     if is_phone_number { &text[1..] } else { text }

@@ -1,7 +1,8 @@
 //! Finds the separator and the header of a CSV file.
 //!
-//! The header is the row with the names of the columns. Exports often have titles above it, such as `Contacts of March`.
-//! `Layout::find` samples the first rows, picks the separator that splits them most evenly, and then skips the titles.
+//! The header is the row with the names of the columns. Exports often have titles above it, such as
+//! `Contacts of March`. `Layout::find` samples the first rows, picks the separator that splits them most
+//! evenly, and then skips the titles.
 
 use std::{collections::BTreeMap, io::Read};
 
@@ -23,11 +24,13 @@ pub struct ParseHints {
     pub header_row: Option<u64>,
     /// The file's encoding, unless it has a byte order mark.
     pub encoding: Option<Encoding>,
-    /// The columns that are not sent. A column without a name may have values only if it is listed here, as `#1` or `1`.
+    /// The columns that are not sent. A column without a name may have values only if it is listed here, as
+    /// `#1` or `1`.
     pub skipped: Vec<String>,
 }
 
-/// The candidate separators. The earlier one wins a tie. The comma comes late, because it often occurs inside cells.
+/// The candidate separators. The earlier one wins a tie. The comma comes late, because it often occurs inside
+/// cells.
 const SEPARATORS: [u8; 4] = *b"\t;,|";
 
 /// The number of rows from which the layout is guessed.
@@ -97,8 +100,9 @@ impl Layout {
     }
 }
 
-/// The maximum number of cells that a row may have, which is normally the header's width. If there are several data rows and
-/// all are wider than the header, the file pads its rows, and the shortest row sets the maximum.
+/// The maximum number of cells that a row may have, which is normally the header's width. If there are
+/// several data rows and all are wider than the header, the file pads its rows, and the shortest row sets the
+/// maximum.
 fn cells_max(mut records: Records<'_>, header_row: u64, header: &StringRecord) -> Result<usize, ReadError> {
     let mut shortest = usize::MAX;
     let mut rows = 0;
@@ -178,7 +182,8 @@ fn guess_separator(text: &Text, hints: &ParseHints) -> Result<u8, ReadError> {
     Ok(best)
 }
 
-/// Scores a separator by the most common number of cells in the rows that it produces. `None` if it does not split them.
+/// Scores a separator by the most common number of cells in the rows that it produces. `None` if it does not
+/// split them.
 fn score_separator(rows: &[SampleRow]) -> Option<Fit> {
     let mut rows_by_width = BTreeMap::<usize, usize>::new();
     for row in rows {
@@ -188,8 +193,8 @@ fn score_separator(rows: &[SampleRow]) -> Option<Fit> {
 
     let first_width = rows[0].cells.len();
     if usual.width > 1 {
-        // `Company` above `Acme, Inc` and `Beta, Ltd` is one column, although a comma splits most rows. The first row is a title
-        // instead if a row that looks like a header follows it.
+        // `Company` above `Acme, Inc` and `Beta, Ltd` is one column, although a comma splits most rows. The
+        // first row is a title instead if a row that looks like a header follows it.
         let is_single_column = first_width == 1 && count_titles(rows) == 0;
         if is_single_column { None } else { Some(usual) }
     } else if first_width > 1 {
@@ -241,8 +246,8 @@ impl<'r> Candidate<'r> {
         }
     }
 
-    /// In a single column, only the texts can distinguish a title from a header: the title has several words, or no later row could
-    /// be a column's name.
+    /// In a single column, only the texts can distinguish a title from a header: the title has several words,
+    /// or no later row could be a column's name.
     fn is_header_of_single_column(&self) -> bool {
         let [title] = self.above else { return false };
         let has_title_layout = self.table_width == 1 && self.follows_empty_row && !self.below.is_empty();
@@ -258,7 +263,8 @@ impl<'r> Candidate<'r> {
         self.names_most_columns() && !is_prose && max_filled_cells(self.below) > 1
     }
 
-    /// A title with several cells, such as `Exported,2024-03-01`, must be narrower than the header and have an empty row below it.
+    /// A title with several cells, such as `Exported,2024-03-01`, must be narrower than the header and have
+    /// an empty row below it.
     fn is_header_below_wide_titles(&self) -> bool {
         self.names_most_columns()
             && self.follows_empty_row

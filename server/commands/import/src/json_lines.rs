@@ -18,7 +18,8 @@ use crate::{
 /// The fields of a line, in their order.
 pub struct Object(pub Vec<(String, Cell)>);
 
-/// The objects with the numbers of their lines. Ends after the first error, because a read error could repeat forever.
+/// The objects with the numbers of their lines. Ends after the first error, because a read error could repeat
+/// forever.
 pub fn objects(text: &Text) -> impl Iterator<Item = Result<(u64, Object), ReadError>> {
     let mut lines = Lines { reader: BufReader::new(text.reader()), line: Vec::new(), number: 0 };
     let mut has_failed = false;
@@ -81,7 +82,8 @@ impl<'de> Deserialize<'de> for Object {
     }
 }
 
-// An object is its own visitor. It keeps the order of the fields, and the exact JSON of every value that is not a string.
+// An object is its own visitor. It keeps the order of the fields, and the exact JSON of every value that is
+// not a string.
 impl<'de> Visitor<'de> for Object {
     type Value = Object;
 

@@ -1,18 +1,19 @@
-//! Reads and writes the files of `tollgate import`, which sends one request to a vendor for each row of a file. The results are
-//! a copy of that file, with added columns for the outcome of each row. This crate knows no proxy and no vendor.
+//! Reads and writes the files of `tollgate import`, which sends one request to a vendor for each row of a
+//! file. The results are a copy of that file, with added columns for the outcome of each row. This crate
+//! knows no proxy and no vendor.
 //!
 //! ```text
 //! file → text → Sheet (table or JSON Lines) → Row → Mapping → Request with its idempotency key
 //!                                              └──→ Results
 //! ```
 //!
-//! A [`Sheet`] is a private copy of the file, which is read once for each step. So memory does not grow with the file's text, and
-//! the user can edit the file meanwhile.
+//! A [`Sheet`] is a private copy of the file, which is read once for each step. So memory does not grow with
+//! the file's text, and the user can edit the file meanwhile.
 //!
 //! A *record* is the object at the vendor that a row writes to, such as a contact.
 //!
-//! **Invariant:** a cell's text is data. It cannot add a field, a path segment or a parameter to a request, or a formula to the
-//! results.
+//! **Invariant:** a cell's text is data. It cannot add a field, a path segment or a parameter to a request,
+//! or a formula to the results.
 
 mod archive;
 mod body_fields;

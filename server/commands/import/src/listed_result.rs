@@ -1,7 +1,7 @@
 //! Reads the columns that an earlier run has added to a file of results.
 //!
-//! A target is the method and path to which rows are sent, optionally with a subject (the account at the vendor). A variant is a
-//! hash of the query and the body template.
+//! A target is the method and path to which rows are sent, optionally with a subject (the account at the
+//! vendor). A variant is a hash of the query and the body template.
 
 use std::fmt;
 
@@ -10,8 +10,8 @@ use crate::{Field, Mapping, RESULT_COLUMN_PREFIX, Row, Sheet};
 /// Stands between the path and the subject of a target.
 const SUBJECT_SEPARATOR: &str = " for subject ";
 
-/// Names a run in the column `tollgate_target`, as in `POST contacts as import/leads #1a2b3c --repeat march`: the target, the
-/// import, the variant and the tag.
+/// Names a run in the column `tollgate_target`, as in `POST contacts as import/leads #1a2b3c --repeat march`:
+/// the target, the import, the variant and the tag.
 #[derive(Clone, Debug)]
 pub struct RunLabel {
     /// The run's [target](RunLabel::target()).
@@ -103,8 +103,8 @@ impl fmt::Display for RunLabel {
 }
 
 impl ListedResult {
-    /// The row's state for the current run. A row that may have been performed with another query or `--body` counts as
-    /// `Changed`.
+    /// The row's state for the current run. A row that may have been performed with another query or `--body`
+    /// counts as `Changed`.
     pub fn effective_state(&self) -> ListedState {
         if self.is_other_variant && self.state != ListedState::NotPerformed {
             ListedState::Changed
@@ -115,8 +115,8 @@ impl ListedResult {
 }
 
 impl ListedResults {
-    /// Locates the added columns in `sheet`. If `run` has a `--repeat` tag, `read` ignores rows that were sent without that
-    /// tag.
+    /// Locates the added columns in `sheet`. If `run` has a `--repeat` tag, `read` ignores rows that were
+    /// sent without that tag.
     pub fn new(sheet: &Sheet, run: &RunLabel, fields: &[Field]) -> ListedResults {
         let column = |name: &str| sheet.find(&format!("{RESULT_COLUMN_PREFIX}{name}"));
         ListedResults {
@@ -146,7 +146,8 @@ impl ListedResults {
         self.label(row).filter(|label| self.is_same_target(label)).map(|label| label.import)
     }
 
-    /// Whether the row was sent to another target, as when one vendor's results are the input for the next vendor.
+    /// Whether the row was sent to another target, as when one vendor's results are the input for the next
+    /// vendor.
     pub fn has_other_target(&self, row: &Row) -> bool {
         self.label(row).is_some_and(|label| !self.is_same_target(&label))
     }
@@ -200,8 +201,8 @@ impl ListedResults {
     fn is_same_target(&self, label: &RunLabel) -> bool {
         let (own_path, own_subject) = split_subject(&self.target);
         let (path, subject) = split_subject(&label.target);
-        // Match any subject if this run has none, because the user may have forgotten it. Version 0.5.0 did not record
-        // subjects.
+        // Match any subject if this run has none, because the user may have forgotten it. Version 0.5.0 did
+        // not record subjects.
         let is_same_subject = subject == own_subject || own_subject.is_empty() || self.are_from_0_5();
         is_same_subject && segments(path).eq(segments(own_path))
     }

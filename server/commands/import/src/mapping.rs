@@ -1,10 +1,10 @@
 //! Turns a row into a request.
 //!
-//! For example, with `PATCH contacts/{id}`, the `id` column goes into the path, and the other columns become fields of the JSON
-//! body.
+//! For example, with `PATCH contacts/{id}`, the `id` column goes into the path, and the other columns become
+//! fields of the JSON body.
 //!
-//! The *target* is the path and query as the user wrote them, with their placeholders. A row's *idempotency key* lets the proxy
-//! recognize the row when the import runs again.
+//! The *target* is the path and query as the user wrote them, with their placeholders. A row's *idempotency
+//! key* lets the proxy recognize the row when the import runs again.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,8 @@ pub struct Mapping<'s> {
     body: Option<Document>,
     /// The name of each column's field. `None` if it has none.
     fields: Vec<Option<String>>,
-    /// Where the fields are nested in the body. `0` stands for a list, so `["data", "0"]` gives `{"data": [{…}]}`.
+    /// Where the fields are nested in the body. `0` stands for a list, so `["data", "0"]` gives
+    /// `{"data": [{…}]}`.
     fields_at: Vec<String>,
     /// The JSON types of the columns that are not text.
     column_types: BTreeMap<usize, ColumnType>,
@@ -119,8 +120,8 @@ impl<'s> Mapping<'s> {
         }
     }
 
-    /// Sets the value by which the vendor clears a field: `null` for `Some(true)`, and the empty string for `Some(false)`. With
-    /// `None`, only a column with a type gets `null`.
+    /// Sets the value by which the vendor clears a field: `null` for `Some(true)`, and the empty string for
+    /// `Some(false)`. With `None`, only a column with a type gets `null`.
     pub fn clear_with_null(&mut self, is_null: Option<bool>) {
         self.clearing = match is_null {
             Some(true) => Clearing::Null,
@@ -129,10 +130,12 @@ impl<'s> Mapping<'s> {
         };
     }
 
-    /// The mapping as Tollgate 0.5.0 would have applied it, by which an import recognizes the rows that 0.5.0 has sent.
-    /// Its requests can differ, because 0.5.0 knew fewer encodings, and not how each vendor clears a field.
+    /// The mapping as Tollgate 0.5.0 would have applied it, by which an import recognizes the rows that 0.5.0
+    /// has sent. Its requests can differ, because 0.5.0 knew fewer encodings, and not how each vendor clears
+    /// a field.
     ///
-    /// Returns `None` if the requests would be the same, or if 0.5.0 could not have sent the file with these options.
+    /// Returns `None` if the requests would be the same, or if 0.5.0 could not have sent the file with these
+    /// options.
     pub fn as_in_0_5(&self) -> Option<Mapping<'s>> {
         let clears_differently = self.options.clears_empty && self.clearing != Clearing::ByColumnType;
         let sheet = match self.sheet.as_in_0_5() {
@@ -144,7 +147,8 @@ impl<'s> Mapping<'s> {
         Some(Mapping { fields_at: self.fields_at.clone(), ..mapping })
     }
 
-    /// The request and the idempotency key of each row. A row that is not valid has none. A failed read of the file is an error.
+    /// The request and the idempotency key of each row. A row that is not valid has none. A failed read of
+    /// the file is an error.
     pub fn requests(
         &self,
         mut keys: KeyGenerator,
@@ -163,19 +167,22 @@ impl<'s> Mapping<'s> {
         Some((request, key))
     }
 
-    /// Applies the same options to a file of results. Turns `skip_filled` off, because it would skip the rows that were sent.
+    /// Applies the same options to a file of results. Turns `skip_filled` off, because it would skip the rows
+    /// that were sent.
     pub(crate) fn for_results<'r>(&self, sheet: &'r Sheet) -> Result<Mapping<'r>> {
         let mapping = Mapping::new(sheet, Options { skip_filled: None, ..self.options.clone() })?;
         Ok(Mapping { fields_at: self.fields_at.clone(), clearing: self.clearing, ..mapping })
     }
 
-    /// The method and the path as the user has written them. The query is left out, because it may have a secret.
+    /// The method and the path as the user has written them. The query is left out, because it may have a
+    /// secret.
     pub fn target(&self) -> String {
         let (path, _) = self.options.target.split_once('?').unwrap_or((&self.options.target, ""));
         format!("{} {}", self.options.method.to_uppercase(), path.trim().trim_start_matches('/'))
     }
 
-    /// A short hash of the query and of `--body`, which [`Self::target`] leaves out. Empty for a GET, or if there is neither.
+    /// A short hash of the query and of `--body`, which [`Self::target`] leaves out. Empty for a GET, or if
+    /// there is neither.
     pub fn variant(&self) -> String {
         let query = self.options.target.split_once('?').map_or("", |(_, query)| query);
         let body: String = self.options.body.iter().flat_map(|body| body.split_whitespace()).collect();
@@ -191,7 +198,8 @@ impl<'s> Mapping<'s> {
         self.target().trim_end_matches('/').ends_with('}')
     }
 
-    /// Builds a row's request. Returns `None` if the row has a value in the `skip_filled` column, or has nothing to send.
+    /// Builds a row's request. Returns `None` if the row has a value in the `skip_filled` column, or has
+    /// nothing to send.
     pub fn request(&self, row: &Row) -> Result<Option<Request>> {
         if self.skip_filled.is_some_and(|column| row.cell(column).is_some()) {
             return Ok(None);
@@ -221,7 +229,8 @@ impl<'s> Mapping<'s> {
         } else {
             IdentifiedBy::Uncertain
         };
-        // With `--key`, the idempotency key comes from this text, so it stays the same when the row's other cells change.
+        // With `--key`, the idempotency key comes from this text, so it stays the same when the row's other
+        // cells change.
         let identity = key_cell.map(|key_cell| {
             format!("{method} {}\n{key_cell}", self.options.target.trim_start_matches('/').to_lowercase())
         });
@@ -229,7 +238,8 @@ impl<'s> Mapping<'s> {
     }
 
     fn request_method(&self, row: &Row) -> Result<&'static str> {
-        // `fill` takes two functions: one for a template's literal text, and one for each column that it names.
+        // `fill` takes two functions: one for a template's literal text, and one for each column that it
+        // names.
         let method = self.method.fill(str::to_owned, |column| Ok(row.text(column).trim().to_owned()))?;
         let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(&method));
         known.ok_or_else(|| format!("the method must be one of {}, not `{method}`", METHODS.join(", ")))

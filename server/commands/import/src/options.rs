@@ -6,15 +6,16 @@ use serde_json::value::RawValue;
 
 use crate::Result;
 
-/// The user's mapping. Columns are named as in the file, in any letter case. A template is a text with placeholders for
-/// columns, such as `contacts/{id}`.
+/// The user's mapping. Columns are named as in the file, in any letter case. A template is a text with
+/// placeholders for columns, such as `contacts/{id}`.
 #[derive(Clone, Default)]
 pub struct Options {
     /// A template for the method.
     pub method: String,
     /// A template for the path and the query.
     pub target: String,
-    /// A template for the body. Without it, each column that the method and the target do not use becomes a field.
+    /// A template for the body. Without it, each column that the method and the target do not use becomes a
+    /// field.
     pub body: Option<String>,
     /// Pairs of a column and the name that its field gets instead.
     pub renamed: Vec<(String, String)>,
@@ -70,7 +71,8 @@ impl ColumnType {
     }
 }
 
-/// Converts a text to a JSON number. Refuses commas, which separate thousands in some countries and decimals in others.
+/// Converts a text to a JSON number. Refuses commas, which separate thousands in some countries and decimals
+/// in others.
 fn number(text: &str) -> Option<String> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => ("-", digits),

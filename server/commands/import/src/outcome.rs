@@ -47,8 +47,8 @@ pub struct Outcome {
     pub earlier: ResultCells,
 }
 
-/// A row's filled cells in the `tollgate_*` columns, which an import adds to its results. Each is stored as JSON, under the
-/// column's name in lower case and without the prefix.
+/// A row's filled cells in the `tollgate_*` columns, which an import adds to its results. Each is stored as
+/// JSON, under the column's name in lower case and without the prefix.
 #[derive(Clone, Debug, Default)]
 pub struct ResultCells(pub(crate) BTreeMap<String, String>);
 
@@ -99,7 +99,8 @@ impl Outcome {
         self.message.clone()
     }
 
-    /// Builds a message from the fields in which vendors usually describe an error, in the form `CODE: summary; details; details`.
+    /// Builds a message from the fields in which vendors usually describe an error, in the form
+    /// `CODE: summary; details; details`.
     fn error_in(&self, body: &Value) -> Option<String> {
         let errors: Vec<_> = ERRORS_AT.iter().filter_map(|pointer| body.pointer(pointer)).collect();
         let summary = errors.iter().copied().find_map(text_of_error).unwrap_or("");
@@ -125,7 +126,8 @@ impl Outcome {
         }
     }
 
-    /// Describes an item of the list `errors`, which is an object or a plain string. Leaves out the texts that `summary` contains.
+    /// Describes an item of the list `errors`, which is an object or a plain string. Leaves out the texts
+    /// that `summary` contains.
     fn details_of(&self, item: &Value, summary: &str) -> Option<String> {
         let code = self.code_of(item);
         let mut texts: Vec<&str> = Vec::new();

@@ -1,12 +1,15 @@
 //! The request of a row, with its idempotency key and its order.
 //!
-//! The proxy performs only one call for each idempotency key. Writes to the same record must keep their order.
+//! The proxy performs only one call for each idempotency key. Writes to the same record must keep their
+//! order.
 //!
-//! An idempotency key comes from the row's request and the number of equal rows before it. If the user names an identifying column
-//! with `--key`, it comes from that column instead. It never depends on the row's number, so rows can be sorted, inserted and removed.
+//! An idempotency key comes from the row's request and the number of equal rows before it. If the user names
+//! an identifying column with `--key`, it comes from that column instead. It never depends on the row's
+//! number, so rows can be sorted, inserted and removed.
 //!
-//! A POST has the same idempotency key in every import, so that a copy of a file creates nothing twice. Other methods have new
-//! idempotency keys in another import, which may set a field back to an earlier value, or look a record up again.
+//! A POST has the same idempotency key in every import, so that a copy of a file creates nothing twice. Other
+//! methods have new idempotency keys in another import, which may set a field back to an earlier value, or
+//! look a record up again.
 
 use std::collections::HashMap;
 
@@ -65,13 +68,14 @@ pub struct KeyGenerator {
 }
 
 impl KeyGenerator {
-    /// Starts a pass. `tag` is the value of `--repeat`. It is hashed into every key, so a new tag makes all rows count as new.
+    /// Starts a pass. `tag` is the value of `--repeat`. It is hashed into every key, so a new tag makes all
+    /// rows count as new.
     pub fn new(import: &str, tag: &str) -> KeyGenerator {
         KeyGenerator { import: import.to_owned(), tag: tag.to_owned(), occurrences: HashMap::new() }
     }
 
-    /// Counts a row, and returns its idempotency key. Fails for a repeated value in the `--key` column, because the keys of
-    /// those rows would depend on their order.
+    /// Counts a row, and returns its idempotency key. Fails for a repeated value in the `--key` column,
+    /// because the keys of those rows would depend on their order.
     pub fn next(&mut self, request: &Request, row: u64) -> Result<String> {
         let Some(identity) = &request.identity else { return Ok(self.next_without_key_column(request)) };
         let digest = hash(&[self.scope(request), &self.tag, identity]);
@@ -96,8 +100,8 @@ impl KeyGenerator {
         *self.occurrences.entry(digest).and_modify(|count| *count += 1).or_insert(1)
     }
 
-    /// The idempotency key that a POST falls back to if another import has taken its usual one. `None` for other methods, and
-    /// without a `--key` column.
+    /// The idempotency key that a POST falls back to if another import has taken its usual one. `None` for
+    /// other methods, and without a `--key` column.
     pub fn import_scoped_key(&self, request: &Request) -> Option<String> {
         let identity = request.identity.as_ref()?;
         if request.method != "POST" {
@@ -120,8 +124,9 @@ impl Request {
         self.identity.as_deref().map(|identity| hash(&[identity]))
     }
 
-    /// Like [`Request::record_hash`], if the user has given all rows this `Tollgate-Order`. With `none`, the row's own
-    /// record applies. With `path`, rows are grouped by path. Any other value puts all rows in one group.
+    /// Like [`Request::record_hash`], if the user has given all rows this `Tollgate-Order`. With `none`, the
+    /// row's own record applies. With `path`, rows are grouped by path. Any other value puts all rows in one
+    /// group.
     pub fn record_hash_with_order(&self, order: &str) -> Option<Digest> {
         match &*order.to_ascii_lowercase() {
             // The user has turned ordering off, but the row still writes to its own record.
@@ -158,7 +163,8 @@ fn idempotency_key(hash: Digest, occurrence: u32) -> String {
     format!("row-{:032x}-{occurrence}", u128::from_be_bytes(hash))
 }
 
-/// The first 16 bytes of a SHA-256. It includes the length of each part, so that `["ab", "c"]` and `["a", "bc"]` differ.
+/// The first 16 bytes of a SHA-256. It includes the length of each part, so that `["ab", "c"]` and
+/// `["a", "bc"]` differ.
 pub(crate) fn hash(parts: &[&str]) -> Digest {
     let mut hash = Context::new(&SHA256);
     for part in parts {

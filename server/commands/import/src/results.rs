@@ -1,6 +1,7 @@
 //! Writes the user's file again, with each row's result in added columns, whose names begin with `tollgate_`.
 //!
-//! The user's file, the *sheet*, is a table or JSON Lines. Only a table has a `layout`: its separator and its header row.
+//! The user's file, the *sheet*, is a table or JSON Lines. Only a table has a `layout`: its separator and its
+//! header row.
 
 use std::{
     collections::BTreeMap,
@@ -184,7 +185,8 @@ impl<'s, W: Write> Results<'s, W> {
         value.unwrap_or_else(|| "null".to_owned())
     }
 
-    /// The JSON of the added column `name` for a row that was sent. A field that the response lacks keeps its value `in_input`.
+    /// The JSON of the added column `name` for a row that was sent. A field that the response lacks keeps its
+    /// value `in_input`.
     ///
     /// If the response has expired, `outcome.earlier` has the row's cells from an earlier file of results.
     fn outcome_json(&self, name: &str, outcome: &Outcome, in_input: Option<String>) -> Option<String> {
@@ -192,7 +194,8 @@ impl<'s, W: Write> Results<'s, W> {
         match name {
             "state" => Some(quoted(&outcome.state)),
             "target" => Some(quoted(&self.run_label)),
-            // The id of the row's call. This name is not reserved, so a response field may have taken this column.
+            // The id of the row's call. This name is not reserved, so a response field may have taken this
+            // column.
             "call" if !is_response_field => outcome.call.as_deref().map(quoted),
             "status" => outcome.status.map(|status| status.to_string()).or_else(|| outcome.earlier.get(name)),
             "message" => {
@@ -213,7 +216,8 @@ impl<'s, W: Write> Results<'s, W> {
         fields.find_map(|field| field.find_in(&outcome.body)).map(|json| json.replace(['\r', '\n'], ""))
     }
 
-    /// Writes the byte order mark, the `sep=` line, any title rows above the header, and the names of the columns.
+    /// Writes the byte order mark, the `sep=` line, any title rows above the header, and the names of the
+    /// columns.
     fn write_header(&mut self, layout: &Layout) -> io::Result<()> {
         let sheet = self.sheet;
         self.write("\u{feff}")?;
@@ -248,7 +252,8 @@ impl<'s, W: Write> Results<'s, W> {
                 line.push(separator);
             }
             let text = formula::escape(cell);
-            // A spreadsheet with other regional settings splits at another separator, and must not find a formula after it.
+            // A spreadsheet with other regional settings splits at another separator, and must not find a
+            // formula after it.
             if text.contains([separator, '"', '\n', '\r', ',', ';', '\t']) {
                 line += &format!("\"{}\"", text.replace('"', "\"\""));
             } else {
@@ -299,8 +304,9 @@ fn added_columns(sheet: &Sheet, fields: &[Field]) -> Vec<ResultColumn> {
     columns
 }
 
-/// Whether to write UTF-16 for Excel. UTF-16 input stays UTF-16, because Excel splits at tabs only in that encoding. Non-ASCII
-/// text with a `sep=` line needs it too, because Excel then ignores the UTF-8 byte order mark.
+/// Whether to write UTF-16 for Excel. UTF-16 input stays UTF-16, because Excel splits at tabs only in that
+/// encoding. Non-ASCII text with a `sep=` line needs it too, because Excel then ignores the UTF-8 byte order
+/// mark.
 fn needs_utf16(sheet: &Sheet) -> bool {
     let Some(layout) = &sheet.layout else { return false };
     let was_utf16 = [UTF_16LE, UTF_16BE].contains(&sheet.text.encoding);

@@ -1,8 +1,9 @@
-//! Reads the file that a user imports: a table in CSV, or JSON Lines. `ParseHints` are the user's options, such as `--skip`.
+//! Reads the file that a user imports: a table in CSV, or JSON Lines. `ParseHints` are the user's options,
+//! such as `--skip`.
 //!
-//! The file may be the *results* of an earlier import. Those have extra columns whose names begin with `tollgate_`.
-//! Their cells are also *escaped*: an apostrophe precedes any text that a spreadsheet would take for a formula, as in `'=1+1`.
-//! Reading removes that apostrophe.
+//! The file may be the *results* of an earlier import. Those have extra columns whose names begin with
+//! `tollgate_`. Their cells are also *escaped*: an apostrophe precedes any text that a spreadsheet would take
+//! for a formula, as in `'=1+1`. Reading removes that apostrophe.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -26,14 +27,15 @@ pub struct Sheet {
     pub(crate) text: Text,
     /// The table's separator and header. `None` for JSON Lines.
     pub(crate) layout: Option<Layout>,
-    /// The name of each column, which is empty if its header cell is blank. A value in such an unnamed column is an error, unless
-    /// the user leaves the column out with `--skip`.
+    /// The name of each column, which is empty if its header cell is blank. A value in such an unnamed column
+    /// is an error, unless the user leaves the column out with `--skip`.
     pub(crate) columns: Vec<String>,
     /// The index in `columns` of each name.
     by_name: HashMap<String, usize>,
     /// Whether the header has spaces after its separators, as in a file that was typed.
     has_spaces_after_separators: bool,
-    /// Whether it is a table that an earlier import has written. Cells that look like formulas then begin with an apostrophe.
+    /// Whether it is a table that an earlier import has written. Cells that look like formulas then begin
+    /// with an apostrophe.
     is_escaped: bool,
     /// The columns without a name that the user skips.
     skipped_unnamed: HashSet<usize>,
@@ -54,16 +56,19 @@ impl Sheet {
 
     /// The file as version 0.5.0 decoded it, if that text differs and has a readable header.
     ///
-    /// A row's idempotency key depends on its text, so this reading is needed to recognize the rows that 0.5.0 has sent.
+    /// A row's idempotency key depends on its text, so this reading is needed to recognize the rows that
+    /// 0.5.0 has sent.
     pub fn as_in_0_5(&self) -> Option<&Sheet> {
         self.sheet_in_0_5.as_deref()
     }
 
-    /// Reads the columns of the text as version 0.5.0 decoded it. Returns `None` if the header is invalid in that decoding.
+    /// Reads the columns of the text as version 0.5.0 decoded it. Returns `None` if the header is invalid in
+    /// that decoding.
     fn from_text_of_0_5(text: Text, hints: &ParseHints) -> Result<Option<Sheet>, ReadError> {
         match Sheet::from_text(text, hints) {
             Ok(sheet) => Ok(Some(sheet)),
-            // Ignoring an I/O error would hide the rows that 0.5.0 has sent, and the import could send them again.
+            // Ignoring an I/O error would hide the rows that 0.5.0 has sent, and the import could send them
+            // again.
             Err(error @ ReadError::TempFile(_)) => Err(error),
             // Version 0.5.0 rejected the file too, so it has sent none of its rows.
             Err(ReadError::Invalid(_)) => Ok(None),
@@ -141,7 +146,8 @@ impl Sheet {
         self.columns.iter().position(|column| !column.is_empty() && column.to_lowercase() == lower)
     }
 
-    /// Like [`find`](Sheet::find), with an error that lists the columns. It also finds a column without a name, as `#1`.
+    /// Like [`find`](Sheet::find), with an error that lists the columns. It also finds a column without a
+    /// name, as `#1`.
     pub(crate) fn require_column(&self, name: &str) -> Result<usize> {
         if let Some(column) = self.find(name).or_else(|| self.find_unnamed(name)) {
             return Ok(column);
@@ -167,15 +173,18 @@ impl Sheet {
             .is_some_and(|start| start.eq_ignore_ascii_case(RESULT_COLUMN_PREFIX))
     }
 
-    /// A cell's text without stray spaces, and without the apostrophe that an earlier import has put before a possible formula.
+    /// A cell's text without stray spaces, and without the apostrophe that an earlier import has put before a
+    /// possible formula.
     pub(crate) fn unescape_cell<'c>(&self, cell: &'c str) -> &'c str {
         let cell = if self.has_spaces_after_separators { cell.trim() } else { cell };
-        // A file without `tollgate_*` columns may still be results, from which the user has deleted them. So even there, turn
-        // `'+49…` back into the phone number `+49…`. Other apostrophes may be data, and stay.
+        // A file without `tollgate_*` columns may still be results, from which the user has deleted them. So
+        // even there, turn `'+49…` back into the phone number `+49…`. Other apostrophes may be data, and
+        // stay.
         if self.is_escaped { formula::unescape(cell) } else { formula::unescape_phone_number(cell) }
     }
 
-    /// The column without a name at a position such as `#1` or `1`. The empty name stands for the first such column.
+    /// The column without a name at a position such as `#1` or `1`. The empty name stands for the first such
+    /// column.
     fn find_unnamed(&self, name: &str) -> Option<usize> {
         let name = name.trim();
         if name.is_empty() {
@@ -291,7 +300,8 @@ impl Sheet {
 
         let filled_unnamed_column =
             (0..cells).find(|column| !self.may_have_values(*column) && !record[*column].trim().is_empty());
-        // `cells_max` is the widest that a row may be: the header's width, or more if the file pads every row with empty cells.
+        // `cells_max` is the widest that a row may be: the header's width, or more if the file pads every row
+        // with empty cells.
         if cells > layout.cells_max || filled_unnamed_column.is_some_and(|column| column >= header_cells) {
             return Err(format!(
                 "row {number} has {cells} cells, but the header has {header_cells}; a cell with a separator needs quotes, and a title may need --header-row"

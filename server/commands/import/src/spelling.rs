@@ -1,8 +1,10 @@
-//! Recognises words that were decoded with the wrong encoding. A false alarm only makes the user name the encoding.
+//! Recognises words that were decoded with the wrong encoding. A false alarm only makes the user name the
+//! encoding.
 
 const VOWELS: &str = "aeiouyáéíóú";
 
-/// Whether a word has no symbol among its letters, no accented capital after a small letter, and no mix of scripts.
+/// Whether a word has no symbol among its letters, no accented capital after a small letter, and no mix of
+/// scripts.
 pub fn is_well_formed(word: &str) -> bool {
     word.char_indices().all(|(index, character)| {
         let before = &word[..index];
@@ -13,8 +15,8 @@ pub fn is_well_formed(word: &str) -> bool {
         match character {
             // ASCII and East Asian punctuation can stand anywhere.
             '\0'..='\x7F' | '、' | '。' | '・' | '，' | '（' | '）' | '\u{3000}' => true,
-            // Accept this apostrophe only in contractions and names such as `it’s` or `O’Brien`. Elsewhere it is probably Mac
-            // Roman's `í`, which has the same byte.
+            // Accept this apostrophe only in contractions and names such as `it’s` or `O’Brien`. Elsewhere it
+            // is probably Mac Roman's `í`, which has the same byte.
             '’' => {
                 let follows_elision =
                     ["", "c", "d", "j", "l", "n", "o", "qu", "s"].contains(&&*before.to_lowercase());
@@ -55,8 +57,9 @@ pub fn is_western(word: &str) -> bool {
 
 /// Whether Western languages use the accented `letter` between these parts of a word.
 ///
-/// Each comment names the letter that has the same byte in another encoding. For example, the Polish `Kamiński` reads as
-/// `Kamiñski` in Windows-1252. Spanish has `ñ` only between vowels, so that word is not Western.
+/// Each comment names the letter that has the same byte in another encoding. For example, the Polish
+/// `Kamiński` reads as `Kamiñski` in Windows-1252. Spanish has `ñ` only between vowels, so that word is not
+/// Western.
 fn is_western_position(before: &str, letter: &str, after: &str) -> bool {
     let follows = |letters: &str| before.ends_with(|previous| letters.contains(previous));
     let precedes = |letters: &str| after.starts_with(|next| letters.contains(next));
@@ -82,7 +85,8 @@ fn is_western_position(before: &str, letter: &str, after: &str) -> bool {
     }
 }
 
-/// Whether the word has a single character beyond ASCII. A wrongly decoded East Asian character turns into two symbols.
+/// Whether the word has a single character beyond ASCII. A wrongly decoded East Asian character turns into
+/// two symbols.
 fn has_one_non_ascii_character(word: &str) -> bool {
     word.chars().filter(|character| !character.is_ascii() && !character.is_whitespace()).count() == 1
 }

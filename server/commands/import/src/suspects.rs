@@ -1,4 +1,5 @@
-//! Finds valid rows that are probably not what the user means to send: rounded numbers, and the end of a report.
+//! Finds valid rows that are probably not what the user means to send: rounded numbers, and the end of a
+//! report.
 
 use std::collections::BTreeMap;
 

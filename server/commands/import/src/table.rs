@@ -9,20 +9,22 @@ use crate::{
     text::{Reader, Text},
 };
 
-/// A sentinel line that is appended to the input. If it ends up inside a cell, a quote was not closed. A `Text` never contains
-/// NUL itself.
+/// A sentinel line that is appended to the input. If it ends up inside a cell, a quote was not closed. A
+/// `Text` never contains NUL itself.
 const END_MARKER: &str = "\0\n";
 
 /// How to split a text into records.
 #[derive(Clone, Copy)]
 pub struct Dialect {
     pub separator: u8,
-    /// The length in bytes of a first line such as `sep=;`, which tells Excel the separator. 0 without such a line.
+    /// The length in bytes of a first line such as `sep=;`, which tells Excel the separator. 0 without such a
+    /// line.
     pub sep_line_bytes: usize,
 }
 
 pub struct Records<'t> {
-    /// Reads the text and then `END_MARKER`. The `Take` bounds the size of a row: `read` resets its limit for each one.
+    /// Reads the text and then `END_MARKER`. The `Take` bounds the size of a row: `read` resets its limit for
+    /// each one.
     reader: csv::Reader<Take<Chain<Reader<'t>, &'static [u8]>>>,
     row_number: u64,
 }
@@ -87,14 +89,15 @@ pub fn count_filled_cells(record: &StringRecord) -> usize {
     record.iter().filter(|cell| !cell.trim().is_empty()).count()
 }
 
-/// Refuses text after a closing quote, from row `first_row` on, as in `"Bob" Smith`. The CSV reader would silently drop the
-/// quotes, or join the rows between two stray ones.
+/// Refuses text after a closing quote, from row `first_row` on, as in `"Bob" Smith`. The CSV reader would
+/// silently drop the quotes, or join the rows between two stray ones.
 pub fn check_quotes(text: &Text, dialect: Dialect, first_row: u64) -> Result<(), ReadError> {
     enum InCell {
         Start,
         Plain,
         Quoted,
-        /// After a quote in a quoted cell. It has closed the cell, unless another follows: `""` is an escaped quote.
+        /// After a quote in a quoted cell. It has closed the cell, unless another follows: `""` is an escaped
+        /// quote.
         Closed,
         /// Spaces after a closing quote.
         Padding,

@@ -6,8 +6,8 @@ use serde_json::value::RawValue;
 
 use crate::{Result, Row, Sheet};
 
-/// A text with placeholders, such as `contacts/{id}`. `{{` gives a literal brace. Braces that do not directly enclose a name,
-/// as in GraphQL's `{ id }`, are literal too.
+/// A text with placeholders, such as `contacts/{id}`. `{{` gives a literal brace. Braces that do not directly
+/// enclose a name, as in GraphQL's `{ id }`, are literal too.
 #[derive(Clone, Debug)]
 pub struct Template(Vec<Part>);
 
@@ -17,7 +17,8 @@ enum Part {
     Column(usize),
 }
 
-/// A document whose strings are templates. It is parsed before any cell is put in, so no cell can change its structure.
+/// A document whose strings are templates. It is parsed before any cell is put in, so no cell can change its
+/// structure.
 #[derive(Debug)]
 pub enum Document {
     Object(BTreeMap<String, Document>),
@@ -85,7 +86,8 @@ impl Document {
         let invalid = |error| {
             format!("is not valid JSON ({error}); put a column in quotes, as in {{\"age\": \"{{age}}\"}}")
         };
-        // Validate the whole document first. The nesting limit of serde_json then also bounds the recursion below.
+        // Validate the whole document first. The nesting limit of serde_json then also bounds the recursion
+        // below.
         serde_json::from_str::<serde_json::Value>(json).map_err(invalid)?;
         Ok(match json.trim_start().as_bytes().first() {
             Some(b'{') => {
@@ -112,8 +114,8 @@ impl Document {
         })
     }
 
-    /// The document as JSON. `render` returns the JSON for a template, or `None` to leave it out. An object or a list that loses
-    /// all its content is left out too.
+    /// The document as JSON. `render` returns the JSON for a template, or `None` to leave it out. An object
+    /// or a list that loses all its content is left out too.
     pub fn fill(&self, render: &impl Fn(&Template) -> Result<Option<String>>) -> Result<Option<String>> {
         match self {
             Document::Text(template) => render(template),
@@ -144,7 +146,8 @@ impl Document {
     }
 }
 
-/// Splits the text after a `{` into a column's name and the text after its `}`. `None` if the brace opens no placeholder.
+/// Splits the text after a `{` into a column's name and the text after its `}`. `None` if the brace opens no
+/// placeholder.
 fn split_placeholder(text: &str) -> Option<(&str, &str)> {
     let (name, after) = text.split_once('}')?;
     let is_name = !name.is_empty() && name.trim() == name && !name.contains(['{', '"']);

@@ -137,7 +137,8 @@ fn the_error_for_an_invalid_file_names_the_cause_and_the_row() {
     }
 }
 
-/// Templates for the path, the query and the body of a file with the columns `id`, `n` (a number) and `empty`.
+/// Templates for the path, the query and the body of a file with the columns `id`, `n` (a number) and
+/// `empty`.
 fn template_options() -> Options {
     let body = Some(r#"{"q": "{ id }", "n": "{n}", "name": "Dr {id}", "more": {"x": "{empty}"}}"#.to_owned());
     // Letter case does not matter in a column's name or in the method.
@@ -158,7 +159,8 @@ fn a_cell_is_escaped_in_the_path_the_query_and_the_body() {
     // The parameter `e` is left out, because its cell is empty.
     assert_eq!(request.path, format!("/a/{encoded_id}?q={encoded_id}"));
     let expected_body = concat!(
-        // `more` is left out, because its only cell is empty. A number loses its plus sign and its leading zeros.
+        // `more` is left out, because its only cell is empty. A number loses its plus sign and its leading
+        // zeros.
         r#"{"n":7.50,"#,
         // The `{n}` inside the cell is not expanded.
         r#""name":"Dr x/?&#\"{n}","#,
@@ -188,8 +190,8 @@ fn a_cell_that_is_invalid_in_its_position_fails_its_row() {
 fn empty_cells_are_sent_only_if_the_user_asks_to_clear_their_fields() {
     let sheet = read_sheet(b"id,Size,note\n7,,\n").unwrap();
     let renamed = vec![("size".to_owned(), "n".to_owned())];
-    // A column with a type is cleared with `null`, and any other with an empty string. Without clearing, the row has nothing to
-    // send, because its id goes in the path.
+    // A column with a type is cleared with `null`, and any other with an empty string. Without clearing, the
+    // row has nothing to send, because its id goes in the path.
     let cleared = r#"{"data":[{"n":null,"note":""}]}"#;
     for (clears_empty, expected_body) in [(false, None), (true, Some(cleared))] {
         let column_types = vec![("size".to_owned(), ColumnType::Number)];
@@ -203,7 +205,8 @@ fn empty_cells_are_sent_only_if_the_user_asks_to_clear_their_fields() {
     }
 }
 
-/// The idempotency key of each row, or `None` for a row that is refused. `key_column` is the value of `--key`.
+/// The idempotency key of each row, or `None` for a row that is refused. `key_column` is the value of
+/// `--key`.
 fn idempotency_keys(file: &str, key_column: Option<&str>) -> Vec<Option<String>> {
     let options = Options { key: key_column.map(str::to_owned), ..options("POST", "a") };
     let requests = build_requests(file.as_bytes(), options).unwrap();
@@ -250,7 +253,8 @@ fn only_writes_to_the_same_record_share_an_ordering_key() {
         let requests = build_requests(b"email,list\na@x,1\nA@x,2\nb@x,1\n,1\n", options(method, target));
         requests.unwrap().iter().map(Request::order_header).collect::<Vec<_>>()
     };
-    // The email names the record of a POST, whatever its letter case. `none` means that the request may go in any order.
+    // The email names the record of a POST, whatever its letter case. `none` means that the request may go in
+    // any order.
     let creates = ordering_keys("POST", "a");
     let [a, upper_case_a, b, without_email] = &creates[..] else { panic!("expected four rows: {creates:?}") };
     assert_eq!(a, upper_case_a);
@@ -272,10 +276,12 @@ fn the_results_file_appends_each_outcome_to_its_row_in_the_input_format() {
     let written = String::from_utf8(results_file(b"Title\na;b\n\n+49;-5\n", &failed)).unwrap();
     let header =
         "a;b;tollgate_state;tollgate_status;tollgate_message;tollgate_id;tollgate_target;tollgate_call";
-    // An apostrophe keeps a spreadsheet from running `+49` and `=bad` as formulas. A negative number needs none.
+    // An apostrophe keeps a spreadsheet from running `+49` and `=bad` as formulas. A negative number needs
+    // none.
     let cells = "'+49;-5";
     let outcome = "failed;400;\"'=bad; zip: short\";;POST a;";
-    // The title, the separator and the empty row are kept. The file gets a byte order mark and CRLF line endings.
+    // The title, the separator and the empty row are kept. The file gets a byte order mark and CRLF line
+    // endings.
     assert_eq!(written, format!("\u{feff}Title\r\n{header}\r\n\r\n{cells};{outcome}\r\n"));
 }
 
@@ -324,14 +330,17 @@ fn an_empty_cell_is_sent_as_null_if_the_preset_clears_fields_with_null() {
     };
 
     assert_eq!(body(&mapping), r#"{"a":"1","b":null}"#);
-    // Tollgate 0.5.0 sent an empty string. An import rebuilds that request to recognize the rows that 0.5.0 has sent.
+    // Tollgate 0.5.0 sent an empty string. An import rebuilds that request to recognize the rows that 0.5.0
+    // has sent.
     assert_eq!(body(&mapping.as_in_0_5().unwrap()), r#"{"a":"1","b":""}"#);
 }
 
-/// A regex for short cells of characters that need care, such as formula signs, quotes, separators and line breaks.
+/// A regex for short cells of characters that need care, such as formula signs, quotes, separators and line
+/// breaks.
 const AWKWARD_CELL: &str = "[=+@'\" ,;\t\n1aé-]{0,4}";
 
-/// A CSV file with the columns `a`, `b` and `c`, and quotes around each cell. A `sep=` line declares the separator.
+/// A CSV file with the columns `a`, `b` and `c`, and quotes around each cell. A `sep=` line declares the
+/// separator.
 fn quoted_csv(rows: &[[String; 3]], separator: &str, has_sep_line: bool) -> Vec<u8> {
     let mut lines = Vec::new();
     if has_sep_line {

@@ -55,12 +55,14 @@ type Decoded = std::result::Result<Text, Malformed>;
 /// Why a file is not in an encoding.
 struct Malformed {
     line: u64,
-    /// Whether valid non-ASCII characters precede the error, which suggests damage rather than another encoding.
+    /// Whether valid non-ASCII characters precede the error, which suggests damage rather than another
+    /// encoding.
     follows_non_ascii: bool,
 }
 
 impl Text {
-    /// Copies and decodes `source`. A byte order mark decides the encoding, or else the user's `hint`, or else the content.
+    /// Copies and decodes `source`. A byte order mark decides the encoding, or else the user's `hint`, or
+    /// else the content.
     pub fn read(source: impl Read, hint: Option<crate::Encoding>) -> Result<Text> {
         let mut raw = copy_to_temp_file(source)?;
         let evidence = Evidence::read(&raw)?;
@@ -87,8 +89,8 @@ impl Text {
         Ok(text)
     }
 
-    /// Also keeps the text as Tollgate 0.5.0 decoded it, because the idempotency keys of rows that it sent depend on that text.
-    /// That version read every legacy encoding as Windows-1252.
+    /// Also keeps the text as Tollgate 0.5.0 decoded it, because the idempotency keys of rows that it sent
+    /// depend on that text. That version read every legacy encoding as Windows-1252.
     fn keep_text_in_0_5(&mut self, raw: &mut File, as_unicode: Decoded, is_legacy: bool) -> Result<()> {
         let decoded = if is_legacy && self.encoding != WINDOWS_1252 {
             Text::decode(raw, WINDOWS_1252)?
@@ -118,14 +120,15 @@ impl Text {
         Ok(other_bytes.next().is_none())
     }
 
-    /// Copies the file as UTF-8. The inner error means that the file is not in `encoding`, so another encoding may work. The
-    /// outer error ends the reading.
+    /// Copies the file as UTF-8. The inner error means that the file is not in `encoding`, so another
+    /// encoding may work. The outer error ends the reading.
     fn decode(raw: &mut File, encoding: &'static Encoding) -> Result<Decoded> {
         raw.rewind().map_err(temp_file_error)?;
         let mut decoder = encoding.new_decoder_with_bom_removal();
         let mut copy = BufWriter::new(tempfile::tempfile().map_err(temp_file_error)?);
         let mut bytes = vec![0; CHUNK_BYTES];
-        // The decoder does not grow this buffer. It holds any decoded chunk, so only malformed input stops the decoder early.
+        // The decoder does not grow this buffer. It holds any decoded chunk, so only malformed input stops
+        // the decoder early.
         let mut text = String::with_capacity(4 * CHUNK_BYTES);
         let mut line = 1;
         let mut is_ascii = true;
@@ -200,7 +203,8 @@ fn copy_to_temp_file(source: impl Read) -> Result<File> {
     Ok(raw)
 }
 
-/// Turns each kind of line ending into `\n`. A `\r\n` may have begun with the `previous` byte, in the chunk before.
+/// Turns each kind of line ending into `\n`. A `\r\n` may have begun with the `previous` byte, in the chunk
+/// before.
 fn normalize_newlines(chunk: &str, previous: u8) -> String {
     let chunk = if previous == b'\r' { chunk.strip_prefix('\n').unwrap_or(chunk) } else { chunk };
     chunk.replace("\r\n", "\n").replace('\r', "\n")

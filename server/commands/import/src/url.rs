@@ -48,7 +48,8 @@ impl Query {
         self.0.iter().flat_map(Parameter::columns)
     }
 
-    /// The query with its `?`. It leaves out a parameter whose cell is empty, unless empty cells clear their fields.
+    /// The query with its `?`. It leaves out a parameter whose cell is empty, unless empty cells clear their
+    /// fields.
     pub fn fill(&self, row: &Row, options: &Options) -> Result<String> {
         let encode_cell =
             |column| Ok(utf8_percent_encode(row.text(column).trim(), ENCODED_IN_CELL).to_string());

@@ -57,8 +57,8 @@ fn compare(path: &str, old: &Value, new: &Value, changes: &mut Vec<String>) {
     }
 }
 
-/// The fields of an object, or the elements of a list by their names. `None` for a value that is compared as a whole: a
-/// scalar, or a list whose elements have no names.
+/// The fields of an object, or the elements of a list by their names. `None` for a value that is compared as
+/// a whole: a scalar, or a list whose elements have no names.
 fn children(value: &Value) -> Option<BTreeMap<&str, &Value>> {
     match value {
         Value::Object(fields) => Some(fields.iter().map(|(name, value)| (name.as_str(), value)).collect()),

@@ -1,4 +1,5 @@
-//! Parses and formats durations such as `500ms`, `1h 30m` and `31d`. Files, flags and environment variables share this syntax.
+//! Parses and formats durations such as `500ms`, `1h 30m` and `31d`. Files, flags and environment variables
+//! share this syntax.
 
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 ///
 /// # Errors
 ///
-/// The message suggests a correction. Units must be in lower case, because `1M` could mean a minute or a month. Months and years are
-/// rejected, because they have no fixed length.
+/// The message suggests a correction. Units must be in lower case, because `1M` could mean a minute or a
+/// month. Months and years are rejected, because they have no fixed length.
 pub fn parse(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let units: Vec<&str> =
@@ -28,7 +29,8 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         parsed.map_err(|_| format!("must be a duration such as 500ms, 10s or 24h, not `{text}`"))?;
     let calendar_units = units.iter().filter(|unit| is_calendar_unit(unit)).count();
 
-    // Accept months and years only in the exact format of version 0.1.0, which wrote 31 days as `1month 13h 26m 24s`.
+    // Accept months and years only in the exact format of version 0.1.0, which wrote 31 days as
+    // `1month 13h 26m 24s`.
     let has_other_units = calendar_units < units.len();
     let is_legacy_format = has_other_units && humantime::format_duration(duration).to_string() == text;
     if calendar_units > 0 && !is_legacy_format {

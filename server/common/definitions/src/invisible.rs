@@ -1,7 +1,7 @@
 //! Recognises invisible characters.
 
-/// Whether a character has no width and does not affect its neighbours. The joiners U+200C and U+200D are not included, because they
-/// are part of Persian and Hindi words, and of many emoji.
+/// Whether a character has no width and does not affect its neighbours. The joiners U+200C and U+200D are not
+/// included, because they are part of Persian and Hindi words, and of many emoji.
 pub fn has_no_width(character: char) -> bool {
     matches!(
         character,

@@ -75,8 +75,8 @@ fn find_exact<'a>(candidates: &[Candidate<'a>], word: &str) -> Option<&'a str> {
     Some(found.original)
 }
 
-/// The name that differs from this one by one or two typos, if there is one: `hubspot/amce` is `hubspot/acme`, and
-/// not `hubspot/beta`.
+/// The name that differs from this one by one or two typos, if there is one: `hubspot/amce` is
+/// `hubspot/acme`, and not `hubspot/beta`.
 pub fn misspelt<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // A name under eight bytes may have only one typo.
     let typos_max = (name.len() / 4).clamp(1, 2);

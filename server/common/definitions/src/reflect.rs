@@ -1,4 +1,5 @@
-//! The protobuf descriptors of the API, which describe its messages at run time, and the naming rules that files and JSON share.
+//! The protobuf descriptors of the API, which describe its messages at run time, and the naming rules that
+//! files and JSON share.
 
 use std::sync::LazyLock;
 
@@ -13,7 +14,8 @@ pub static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(v1::FILE_DESCRIPTOR_SET).expect("the descriptor set is compiled in and decodes")
 });
 
-/// The fields of a resource that describe its current state. The server sets them, and ignores them in requests.
+/// The fields of a resource that describe its current state. The server sets them, and ignores them in
+/// requests.
 pub const STATUS_FIELDS: [&str; 7] =
     ["pause", "key_statuses", "conditions", "tightened", "refused_calls", "template", "instances"];
 
@@ -88,7 +90,8 @@ pub(crate) fn enum_variants(descriptor: &EnumDescriptor) -> Vec<(String, i32)> {
         .collect()
 }
 
-/// The `oneof` that contains the field. Ignores the synthetic one that protobuf creates for an `optional` field.
+/// The `oneof` that contains the field. Ignores the synthetic one that protobuf creates for an `optional`
+/// field.
 pub(crate) fn oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     field.containing_oneof().filter(|oneof| !oneof.is_synthetic())
 }

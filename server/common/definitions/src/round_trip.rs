@@ -1,4 +1,5 @@
-//! Every field of a definition survives a file and JSON. The test finds the fields in the descriptors, so it covers new ones.
+//! Every field of a definition survives a file and JSON. The test finds the fields in the descriptors, so it
+//! covers new ones.
 
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value};
 use tollgate_proto::v1::{Anchor, Resource, Scope, UnknownOperations, limit};
@@ -11,14 +12,15 @@ use crate::{
 
 const LIMIT_KINDS: usize = 5;
 
-/// Enough variants for every kind of limit to occur with every enum value. The largest enum has the 7 weekdays.
+/// Enough variants for every kind of limit to occur with every enum value. The largest enum has the 7
+/// weekdays.
 const VARIANTS: usize = LIMIT_KINDS * 7;
 
 /// The number of an enum's unspecified value.
 const UNSPECIFIED: i32 = 0;
 
-/// A message with every field set, each to a different number or string. `variant` selects the enum values and the field of a
-/// `oneof`.
+/// A message with every field set, each to a different number or string. `variant` selects the enum values
+/// and the field of a `oneof`.
 fn filled(descriptor: &MessageDescriptor, variant: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {

@@ -1,10 +1,11 @@
 //! The short form of a limit, such as `10/s`, `5,000 per day` or `25 at once`.
 //!
-//! A rate means a sliding window. Calls that fit a sliding window also fit a fixed window or a token bucket with the same figures.
-//! For a vendor that refuses bursts, a rate that ends with `evenly` means a leaky bucket.
+//! A rate means a sliding window. Calls that fit a sliding window also fit a fixed window or a token bucket
+//! with the same figures. For a vendor that refuses bursts, a rate that ends with `evenly` means a leaky
+//! bucket.
 //!
-//! `parse` splits the text into words, drops the fillers, and reads the amount and then the period. For example,
-//! `up to 5k calls/day` becomes the words `5`, `k`, `/` and `day`.
+//! `parse` splits the text into words, drops the fillers, and reads the amount and then the period. For
+//! example, `up to 5k calls/day` becomes the words `5`, `k`, `/` and `day`.
 
 use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 
@@ -16,8 +17,8 @@ const EXAMPLES: &str = "write one limit such as 10/s, 190/10s, 5000/day, 30/min 
 
 const TEXT_BYTES_MAX: usize = 100;
 
-/// An even rate stretches its period to this percentage. Calls arrive less evenly than they are granted, so a vendor would refuse
-/// some at exactly its rate.
+/// An even rate stretches its period to this percentage. Calls arrive less evenly than they are granted, so a
+/// vendor would refuse some at exactly its rate.
 const EVEN_PERIOD_PERCENT: u32 = 103;
 
 /// Words that vendors' pages put into a limit, and that do not change its meaning.
@@ -102,8 +103,8 @@ impl ShortLimit {
         }
     }
 
-    /// The limit's name, such as `per-second`. It leaves out the amount, so that the limit keeps its counters when the amount
-    /// changes.
+    /// The limit's name, such as `per-second`. It leaves out the amount, so that the limit keeps its counters
+    /// when the amount changes.
     pub fn name(self) -> String {
         match self {
             ShortLimit::Rate { period, .. } => format!("per-{}", period_name(period)),
@@ -198,7 +199,8 @@ fn parse(text: &str) -> Result<ShortLimit, String> {
     Ok(ShortLimit::Rate { amount, period: parse_period(rest)? })
 }
 
-/// Fails with advice if `rest`, the words after the amount, describe a limit that the short form cannot express.
+/// Fails with advice if `rest`, the words after the amount, describe a limit that the short form cannot
+/// express.
 fn check_expressible(amount: u64, rest: &[&str]) -> Result<(), String> {
     if mentions(rest, "token tokens tpm tpd itpm otpm credit credits point points") {
         return Err(
@@ -220,12 +222,14 @@ fn check_expressible(amount: u64, rest: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// Splits a text into numbers, words and single other characters. A number includes the separators between its digits.
+/// Splits a text into numbers, words and single other characters. A number includes the separators between
+/// its digits.
 fn split_words(text: &str) -> Vec<String> {
     let characters: Vec<char> = text.trim().trim_end_matches('.').chars().collect();
     let mut words: Vec<String> = Vec::new();
     for (index, &character) in characters.iter().enumerate() {
-        // A hyphen separates words, as in `10-second`. But a leading hyphen is a minus sign, which must cause an error.
+        // A hyphen separates words, as in `10-second`. But a leading hyphen is a minus sign, which must cause
+        // an error.
         let is_delimiter = character.is_whitespace() || (character == '-' && index > 0);
         if continues_word(&characters, index)
             && let Some(word) = words.last_mut()
@@ -254,7 +258,8 @@ fn is_in_number(characters: &[char], index: usize) -> bool {
     character.is_ascii_digit() || (is_separator && follows_digit && precedes_digit)
 }
 
-/// Reads the amount at the start, such as `5,000`, `10k` or `1.5 million`. Returns it with the remaining words.
+/// Reads the amount at the start, such as `5,000`, `10k` or `1.5 million`. Returns it with the remaining
+/// words.
 fn parse_amount<'w>(words: &'w [&'w str]) -> Result<(u64, &'w [&'w str]), String> {
     let [digits, rest @ ..] = words else { return Err(not_a_limit()) };
     let (factor, rest) = match rest {
@@ -274,7 +279,8 @@ fn parse_amount<'w>(words: &'w [&'w str]) -> Result<(u64, &'w [&'w str]), String
     Ok((amount.ok_or_else(too_large)?, rest))
 }
 
-/// Whether `whole.fraction` is clearly a decimal number. Three digits after the dot could be a group of thousands.
+/// Whether `whole.fraction` is clearly a decimal number. Three digits after the dot could be a group of
+/// thousands.
 fn is_decimal(whole: &str, fraction: &str) -> bool {
     fraction.len() < 3 && whole.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -304,7 +310,8 @@ fn parse_number(word: &str) -> Result<u64, String> {
     }
 }
 
-/// In `1,000.500` and `1 000,500`, the last separator differs from the one before it, so it is a decimal mark.
+/// In `1,000.500` and `1 000,500`, the last separator differs from the one before it, so it is a decimal
+/// mark.
 fn has_decimal_mark_after_groups(number: &str) -> bool {
     let separators: Vec<_> = number.chars().filter(|character| !character.is_ascii_digit()).collect();
     matches!(&separators[..], [.., before, last @ ('.' | ',')] if before != last)

@@ -1,4 +1,5 @@
-//! Decodes and cleans up text from users. All of their files pass through here, so all support the same encodings.
+//! Decodes and cleans up text from users. All of their files pass through here, so all support the same
+//! encodings.
 
 use std::{borrow::Cow, env, path::PathBuf};
 
@@ -6,7 +7,8 @@ use crate::{invisible::has_no_width, toml_reader::Fault};
 
 const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 
-/// The text of a file: UTF-8, or UTF-16 as Notepad and Windows PowerShell save it, with line ends of any system.
+/// The text of a file: UTF-8, or UTF-16 as Notepad and Windows PowerShell save it, with line ends of any
+/// system.
 ///
 /// # Errors
 ///
@@ -31,8 +33,8 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, Fault> {
     Ok(if has_cr_line_ends { text.replace('\r', "\n") } else { text })
 }
 
-/// Removes a byte-order mark, and converts UTF-16 to UTF-8. Other bytes stay unchanged, because the body of a recorded response
-/// may be binary.
+/// Removes a byte-order mark, and converts UTF-16 to UTF-8. Other bytes stay unchanged, because the body of a
+/// recorded response may be binary.
 pub fn to_utf8(mut bytes: Vec<u8>) -> Vec<u8> {
     if let Some(text) = Utf16::detect(&bytes) {
         return String::from_utf16_lossy(&text.code_units()).into_bytes();
@@ -84,8 +86,8 @@ impl Utf16<'_> {
 
 /// Strips the syntax of shells and `.env` files from a secret: `export`, a variable's name, and quotes.
 ///
-/// Cookies and Base64 have a `=` too, so a name is stripped only after `export`, or if it looks like that of a secret. For
-/// example, `API_KEY=abc` gives `abc`, but `JSESSIONID=1` stays whole.
+/// Cookies and Base64 have a `=` too, so a name is stripped only after `export`, or if it looks like that of
+/// a secret. For example, `API_KEY=abc` gives `abc`, but `JSESSIONID=1` stays whole.
 pub fn secret(text: &str) -> &str {
     let text = text.trim();
     let value = match text.split_once('=') {
@@ -125,7 +127,8 @@ fn unquote(value: &str) -> &str {
     value
 }
 
-/// Replaces a leading `~` with the user's home directory. No shell does that in a file, or after the `=` of a flag.
+/// Replaces a leading `~` with the user's home directory. No shell does that in a file, or after the `=` of a
+/// flag.
 pub fn expand_home(path: impl Into<PathBuf>) -> PathBuf {
     let path = path.into();
     match (path.strip_prefix("~"), env::home_dir()) {
@@ -134,7 +137,8 @@ pub fn expand_home(path: impl Into<PathBuf>) -> PathBuf {
     }
 }
 
-/// Normalises a name, so that names that look equal are equal. Trims it, removes zero-width characters, and replaces special spaces.
+/// Normalises a name, so that names that look equal are equal. Trims it, removes zero-width characters, and
+/// replaces special spaces.
 pub fn visible(name: &str) -> Cow<'_, str> {
     // Most names need no change, and no allocation.
     let is_printable_ascii = name.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
@@ -151,7 +155,8 @@ pub fn visible(name: &str) -> Cow<'_, str> {
     Cow::Owned(normalised.trim().to_owned())
 }
 
-/// Whether a terminal obeys the character instead of showing it: a control character, or one that turns the direction of writing.
+/// Whether a terminal obeys the character instead of showing it: a control character, or one that turns the
+/// direction of writing.
 pub fn steers_terminals(character: char) -> bool {
     character.is_control() || matches!(character, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }

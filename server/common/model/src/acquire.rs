@@ -15,7 +15,8 @@ pub struct Acquire {
     /// The operation of the call. It selects the limits that apply.
     #[n(1)]
     pub operation: Label,
-    /// The cost of the call: 1 to [`MAX_AMOUNT`], or 0 to use the operation's cost from [`super::Resource::operation_costs`].
+    /// The cost of the call: 1 to [`MAX_AMOUNT`], or 0 to use the operation's cost from
+    /// [`super::Resource::operation_costs`].
     #[n(2)]
     pub cost: u64,
     /// The call's amount in each dimension, such as input tokens. Each is at most [`MAX_AMOUNT`].
@@ -39,31 +40,35 @@ pub struct Acquire {
     /// An idempotency key, which makes retries of the request safe.
     #[n(9)]
     pub request_id: Option<RequestId>,
-    /// Other resources that the request accepts in place of its own, in order of preference; at most [`super::MAX_ALTERNATIVES`].
-    /// An empty list is not encoded, so that the encoding matches that of versions without alternatives.
+    /// Other resources that the request accepts in place of its own, in order of preference; at most
+    /// [`super::MAX_ALTERNATIVES`]. An empty list is not encoded, so that the encoding matches that of
+    /// versions without alternatives.
     #[cbor(n(10), skip_if = "Vec::is_empty")]
     pub alternatives: Vec<Alternative>,
-    /// Of several requests with the same coalesce key and resource, one makes the call and the others get its result. Cannot be
-    /// combined with alternatives.
+    /// Of several requests with the same coalesce key and resource, one makes the call and the others get its
+    /// result. Cannot be combined with alternatives.
     #[n(11)]
     pub coalesce_key: Option<CoalesceKey>,
     /// The team of the token that sent the request. The team owns the permit, and the permit counts
     /// against the team's quota.
     #[n(12)]
     pub team: Option<TokenId>,
-    /// The vendor endpoint that is called. It determines which calls a failure affects, and selects no limits.
+    /// The vendor endpoint that is called. It determines which calls a failure affects, and selects no
+    /// limits.
     #[cbor(n(13), default, skip_if = "Label::is_empty")]
     pub endpoint: Label,
     /// Which fields a node has filled in from the call's HTTP route, if any.
     #[n(14)]
     pub from_route: Option<FromRoute>,
-    /// Identifies the vendor call if this request is for a retry. A retry waits while two earlier attempts still hold slots
-    /// without a response. First attempts, not retries, test whether a paused endpoint works again.
+    /// Identifies the vendor call if this request is for a retry. A retry waits while two earlier attempts
+    /// still hold slots without a response. First attempts, not retries, test whether a paused endpoint works
+    /// again.
     #[n(15)]
     pub call_id: Option<CallId>,
 }
 
-/// Which fields of a request a node has derived from the route of the call, because the client left them empty.
+/// Which fields of a request a node has derived from the route of the call, because the client left them
+/// empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct FromRoute {
     /// The route set [`Acquire::operation`].
@@ -78,7 +83,8 @@ pub struct FromRoute {
     /// The route set [`Acquire::subject`].
     #[n(3)]
     pub subject: bool,
-    /// Whether the route says that the call may be repeated. The limiter ignores this, and the node adds it to the grant.
+    /// Whether the route says that the call may be repeated. The limiter ignores this, and the node adds it
+    /// to the grant.
     #[n(4)]
     pub idempotent: Option<bool>,
 }
@@ -126,8 +132,8 @@ impl Acquire {
         std::iter::once(&self.resource).chain(self.alternatives.iter().map(|other| &other.resource))
     }
 
-    /// The request in a form that does not depend on the node that received it. It lacks the fields that a node has derived from
-    /// the call's route, and the endpoint, which older nodes drop.
+    /// The request in a form that does not depend on the node that received it. It lacks the fields that a
+    /// node has derived from the call's route, and the endpoint, which older nodes drop.
     pub fn as_sent(&self) -> Cow<'_, Acquire> {
         let Some(derived) = self.from_route else { return self.without_endpoint() };
         let mut sent = Acquire { endpoint: Label::default(), from_route: None, ..self.clone() };
@@ -168,6 +174,6 @@ pub enum Priority {
     High,
 }
 
-/// The upper bound for the cost and amounts of a request, and for the amount of a limit. It is far above any vendor's numbers,
-/// and far below the point where 128-bit sums of amounts times nanoseconds could overflow.
+/// The upper bound for the cost and amounts of a request, and for the amount of a limit. It is far above any
+/// vendor's numbers, and far below the point where 128-bit sums of amounts times nanoseconds could overflow.
 pub const MAX_AMOUNT: u64 = 1_000_000_000_000;

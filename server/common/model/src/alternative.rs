@@ -9,8 +9,8 @@ use super::{Acquire, Dimension, FromRoute, Label, ResourceName, Violation};
 /// The maximum number of alternative resources in a request.
 pub const MAX_ALTERNATIVES: usize = 8;
 
-/// Another resource that a permit request accepts in place of its own. Settings that this struct has no field for, such as the
-/// consumer, come from the request.
+/// Another resource that a permit request accepts in place of its own. Settings that this struct has no field
+/// for, such as the consumer, come from the request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Alternative {
     /// The alternative resource. Must differ from the request's own resource and from earlier alternatives.
@@ -35,14 +35,15 @@ pub struct Alternative {
 }
 
 impl Acquire {
-    /// The indices of the resources that the request accepts, in order of preference: 0 is its own resource, 1 its first
-    /// alternative.
+    /// The indices of the resources that the request accepts, in order of preference: 0 is its own resource,
+    /// 1 its first alternative.
     pub fn choices(&self) -> RangeInclusive<u32> {
         0..=u32::try_from(self.alternatives.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the request as it applies to one of its resources: 0 is its own resource, 1 its first alternative. Callers must
-    /// ignore the `alternatives` of the result. Returns `None` if the index is out of range.
+    /// Returns the request as it applies to one of its resources: 0 is its own resource, 1 its first
+    /// alternative. Callers must ignore the `alternatives` of the result. Returns `None` if the index is out
+    /// of range.
     pub fn choice(&self, alternative: u32) -> Option<Cow<'_, Acquire>> {
         let Some(position) = alternative.checked_sub(1) else { return Some(Cow::Borrowed(self)) };
         let Alternative { resource, operation, cost, amounts, key, from_route } =
@@ -70,10 +71,12 @@ impl Acquire {
 }
 
 impl Violation {
-    /// Attributes this validation error to one of the request's alternative resources. If the alternative has its own copy of the
-    /// field, the path becomes `alternatives[n].field`. Otherwise the message names the alternative.
+    /// Attributes this validation error to one of the request's alternative resources. If the alternative has
+    /// its own copy of the field, the path becomes `alternatives[n].field`. Otherwise the message names the
+    /// alternative.
     ///
-    /// `alternative` counts from 1. The value 0 means the request's own resource, and leaves the error unchanged.
+    /// `alternative` counts from 1. The value 0 means the request's own resource, and leaves the error
+    /// unchanged.
     #[must_use]
     pub fn of_alternative(self, alternative: u32) -> Violation {
         let Some(position) = alternative.checked_sub(1) else { return self };

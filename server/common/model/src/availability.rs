@@ -14,7 +14,8 @@ pub enum KeyState {
     /// New permits cannot use the key. Its existing permits stay valid and can be renewed.
     #[n(1)]
     Draining,
-    /// The credential must not be used any more: new permits cannot use the key, and its existing permits cannot be renewed.
+    /// The credential must not be used any more: new permits cannot use the key, and its existing permits
+    /// cannot be renewed.
     #[n(2)]
     Disabled,
 }
@@ -71,11 +72,12 @@ pub struct ResumeResource {
     /// The resource to resume.
     #[n(0)]
     pub resource: ResourceName,
-    /// The key to resume. If empty, the whole resource is resumed, but keys that an operator paused stay paused.
+    /// The key to resume. If empty, the whole resource is resumed, but keys that an operator paused stay
+    /// paused.
     #[n(1)]
     pub key: Label,
-    /// If `key` is empty, also ends the pauses and reduced rates that the vendor's responses caused for individual keys. False in
-    /// log entries that predate this field.
+    /// If `key` is empty, also ends the pauses and reduced rates that the vendor's responses caused for
+    /// individual keys. False in log entries that predate this field.
     #[cbor(n(2), default)]
     pub all_keys: bool,
 }
@@ -97,8 +99,8 @@ pub struct SetKeyState {
 /// The permit, or the resource and key, with which a vendor was called.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CallTarget {
-    /// The permit with which the call was made. It must not have ended. The target is the permit's key, or the permit's resource
-    /// if the resource has no keys.
+    /// The permit with which the call was made. It must not have ended. The target is the permit's key, or
+    /// the permit's resource if the resource has no keys.
     #[n(0)]
     Permit(#[n(0)] PermitId),
     /// An explicitly named resource and key.

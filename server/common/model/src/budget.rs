@@ -7,21 +7,23 @@ use super::{Label, LimitName, Nanos, TimeZoneName};
 /// A share of a resource's limits that a group of consumers uses together.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Budget {
-    /// The budget's name. When the resource is updated, a budget that keeps its name keeps its recorded usage.
+    /// The budget's name. When the resource is updated, a budget that keeps its name keeps its recorded
+    /// usage.
     #[n(0)]
     pub name: BudgetName,
-    /// Patterns that select the budget's consumers, with the syntax of [`super::Limit::operations`]. Empty if `unbudgeted` is
-    /// set.
+    /// Patterns that select the budget's consumers, with the syntax of [`super::Limit::operations`]. Empty if
+    /// `unbudgeted` is set.
     #[n(1)]
     pub consumers: Vec<Label>,
     /// If set, the budget covers all consumers that match no other budget.
     #[n(2)]
     pub unbudgeted: bool,
-    /// The weight of each of the budget's consumers in the waiting queue, relative to other consumers (weighted fair queueing).
+    /// The weight of each of the budget's consumers in the waiting queue, relative to other consumers
+    /// (weighted fair queueing).
     #[n(3)]
     pub weight: u32,
-    /// The budget's shares, at most one per limit. For a limit that is not listed, the budget can use any capacity that other
-    /// budgets do not reserve.
+    /// The budget's shares, at most one per limit. For a limit that is not listed, the budget can use any
+    /// capacity that other budgets do not reserve.
     #[n(4)]
     pub shares: Vec<BudgetShare>,
     /// The hours in which the budget's consumers may acquire permits. `None`: at any time.
@@ -66,7 +68,8 @@ pub struct OpenHours {
     /// The start of the range, in minutes after midnight: 0 to 1439.
     #[n(1)]
     pub from: u16,
-    /// The end of the range, in minutes after midnight: 1 to 1440. If it is not after `from`, the range ends on the next day.
+    /// The end of the range, in minutes after midnight: 1 to 1440. If it is not after `from`, the range ends
+    /// on the next day.
     #[n(2)]
     pub to: u16,
 }

@@ -1,8 +1,10 @@
 //! Validates the budgets and the queue settings of a resource. See `validate.rs`.
 //!
-//! A budget's share of a limit has a reserve, which is guaranteed to its consumers, and a ceiling, which they cannot exceed.
+//! A budget's share of a limit has a reserve, which is guaranteed to its consumers, and a ceiling, which they
+//! cannot exceed.
 //!
-//! The `Validator` collects all violations: `range` checks bounds, and `contradiction` records a violation with its own message.
+//! The `Validator` collects all violations: `range` checks bounds, and `contradiction` records a violation
+//! with its own message.
 
 use std::{collections::BTreeMap, collections::BTreeSet};
 
@@ -21,7 +23,8 @@ impl Budget {
 }
 
 impl Resource {
-    /// The maximum number of budgets in a resource. Each request is checked against the reserves of all budgets.
+    /// The maximum number of budgets in a resource. Each request is checked against the reserves of all
+    /// budgets.
     pub const MAX_BUDGETS: usize = 32;
     /// The upper bound for `max_waiters`.
     pub const MAX_WAITERS: u32 = 200_000;
@@ -66,7 +69,8 @@ impl Resource {
         validator.range("ageing", None, queueing.ageing, Self::MIN_AGEING, Self::MAX_AGEING);
     }
 
-    /// Validates a budget's shares. `reserved` accumulates the percentage of each limit that the budgets checked so far reserve.
+    /// Validates a budget's shares. `reserved` accumulates the percentage of each limit that the budgets
+    /// checked so far reserve.
     fn check_shares<'a>(
         &'a self,
         budget: &'a Budget,
@@ -146,7 +150,8 @@ impl BudgetShare {
         }
     }
 
-    /// Adds this reserve to `sum`, the percentage of the limit that is reserved so far, and rejects a total above 100.
+    /// Adds this reserve to `sum`, the percentage of the limit that is reserved so far, and rejects a total
+    /// above 100.
     fn add_reserve(&self, sum: &mut u64, path: &str, validator: &mut Validator) {
         *sum += u64::from(self.reserve_percent);
         if *sum > 100 {
@@ -167,7 +172,8 @@ impl BudgetShare {
         for (field, percent) in
             [("reserve_percent", self.reserve_percent), ("ceiling_percent", self.ceiling_percent)]
         {
-            // Reject a share that rounds down to nothing. An amount of 0 and a percentage above 100 have their own errors.
+            // Reject a share that rounds down to nothing. An amount of 0 and a percentage above 100 have
+            // their own errors.
             if percent > 0 && kind.amount() > 0 && kind.percent(percent.min(100)) == 0 {
                 let problem = format!("{percent} % of {} is less than 1", kind.amount());
                 validator.contradiction(path, field, problem);

@@ -1,24 +1,26 @@
 //! Validity of the responses that proxies cache on their own disks.
 //!
-//! A proxy stores each response with the cluster's current cache version, a number that only grows. A write to the vendor raises
-//! the oldest valid version for some prefixes of cache keys, which makes the responses with lower versions stale.
+//! A proxy stores each response with the cluster's current cache version, a number that only grows. A write
+//! to the vendor raises the oldest valid version for some prefixes of cache keys, which makes the responses
+//! with lower versions stale.
 
 use minicbor::{Decode, Encode};
 
 use super::{CoalesceKey, Nanos, ResourceName, TokenId};
 
-/// Declares that a proxy caches responses of a resource, so that all proxies must report calls that change the vendor's data.
-/// This declaration is called a watch.
+/// Declares that a proxy caches responses of a resource, so that all proxies must report calls that change
+/// the vendor's data. This declaration is called a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchCache {
     /// The resource whose responses are cached.
     #[n(0)]
     pub resource: ResourceName,
-    /// A random number. The cluster adopts the number in the first `WatchCache` command that it receives as its
-    /// [`CacheValidity::epoch`], and ignores the number in later commands.
+    /// A random number. The cluster adopts the number in the first `WatchCache` command that it receives as
+    /// its [`CacheValidity::epoch`], and ignores the number in later commands.
     #[n(1)]
     pub epoch: u64,
-    /// If the command creates an instance of a resource template, the instance counts against the quota of this team.
+    /// If the command creates an instance of a resource template, the instance counts against the quota of
+    /// this team.
     #[n(2)]
     pub team: Option<TokenId>,
 }
@@ -26,8 +28,8 @@ pub struct WatchCache {
 impl WatchCache {
     /// How long a resource's cache stays unusable after a proxy first declares that it caches the resource.
     ///
-    /// Proxies report calls that change the vendor's data only for cached resources, and other proxies may need this long to
-    /// notice the declaration. The public API documents this value.
+    /// Proxies report calls that change the vendor's data only for cached resources, and other proxies may
+    /// need this long to notice the declaration. The public API documents this value.
     pub const GRACE: Nanos = Nanos::from_millis(500);
     /// How long a watch (a proxy's declaration that it caches a resource) lasts unless it is renewed.
     pub const LASTS: Nanos = Nanos::from_secs(7 * 24 * 3600);
@@ -56,7 +58,8 @@ pub struct WriteReport {
 }
 
 impl WriteReport {
-    /// The maximum number of cache key prefixes in the report of one write. The public API documents this value.
+    /// The maximum number of cache key prefixes in the report of one write. The public API documents this
+    /// value.
     pub const PREFIXES_MAX: usize = 500;
     /// The upper bound for `in_flight_for`. The public API documents this value.
     pub const IN_FLIGHT_MAX: Nanos = Nanos::from_secs(2 * 3600);
@@ -82,19 +85,21 @@ pub struct CacheStatus {
     /// Which cached responses are valid. `None` if no proxy has declared that it caches the resource.
     #[n(0)]
     pub validity: Option<CacheValidity>,
-    /// Whether the proxy should send a [`WatchCache`] to declare that it caches the resource, because that declaration is missing
-    /// or due for renewal.
+    /// Whether the proxy should send a [`WatchCache`] to declare that it caches the resource, because that
+    /// declaration is missing or due for renewal.
     #[n(1)]
     pub needs_watch: bool,
-    /// Whether the cluster itself holds results of vendor calls for the resource, or has calls in flight whose result it will
-    /// hold. Proxies of version 0.3.0 cache responses in this way, and never send a [`WatchCache`].
+    /// Whether the cluster itself holds results of vendor calls for the resource, or has calls in flight
+    /// whose result it will hold. Proxies of version 0.3.0 cache responses in this way, and never send a
+    /// [`WatchCache`].
     #[n(2)]
     pub has_results: bool,
 }
 
-/// Lets a proxy detect whether another write has overlapped its own. Holds the oldest valid cache version of the write's last
-/// key prefix, before and after one report. If a report's `before` equals the previous report's `after`, nothing else has
-/// invalidated the prefix in between. Both are 0 if no proxy caches the resource.
+/// Lets a proxy detect whether another write has overlapped its own. Holds the oldest valid cache version of
+/// the write's last key prefix, before and after one report. If a report's `before` equals the previous
+/// report's `after`, nothing else has invalidated the prefix in between. Both are 0 if no proxy caches the
+/// resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct WriteVersions {
     /// The version before the report. 0 if another write is in flight.

@@ -6,8 +6,8 @@ use minicbor::{Decode, Encode};
 
 use super::{CallId, CallOutcome, ClusterTime, Label, LimitName, PermitId, ResourceName, VendorAnswer};
 
-/// How a command changes the statistics of a vendor call: the call was permitted, its cost was corrected, it was never sent, or
-/// it ended.
+/// How a command changes the statistics of a vendor call: the call was permitted, its cost was corrected, it
+/// was never sent, or it ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallChange {
     /// The resource that is called.
@@ -22,7 +22,8 @@ pub struct CallChange {
     pub call_id: Option<CallId>,
     /// When the call was permitted.
     pub granted_at: ClusterTime,
-    /// The change in the number of calls: 1 for a permitted call, -1 for a call that was never sent, otherwise 0.
+    /// The change in the number of calls: 1 for a permitted call, -1 for a call that was never sent,
+    /// otherwise 0.
     pub calls: i64,
     /// The change in the call's recorded cost.
     pub cost: i64,
@@ -37,7 +38,8 @@ pub struct CallChange {
 pub struct CallEnd {
     /// `None` for a success.
     pub error: Option<CallError>,
-    /// False for a release without the vendor's response, which leaves an earlier report for its permit in force.
+    /// False for a release without the vendor's response, which leaves an earlier report for its permit in
+    /// force.
     pub has_response: bool,
 }
 
@@ -62,7 +64,8 @@ pub enum CallError {
     /// The vendor, the network or the credential is to blame.
     #[n(0)]
     Failure(#[n(0)] FailureCause),
-    /// The call itself is to blame, as with 400 or 404. The value is the HTTP status, or 0 if none was reported.
+    /// The call itself is to blame, as with 400 or 404. The value is the HTTP status, or 0 if none was
+    /// reported.
     #[n(1)]
     Client(#[n(0)] u16),
 }

@@ -1,5 +1,6 @@
-//! Events about vendor calls, which the limiter emits as it applies log entries. The controller on the Raft leader reads them
-//! to decide when to slow or pause calls. Events are not replicated, so they can change without a new log version.
+//! Events about vendor calls, which the limiter emits as it applies log entries. The controller on the Raft
+//! leader reads them to decide when to slow or pause calls. Events are not replicated, so they can change
+//! without a new log version.
 
 use super::{
     CallId, CallScope, ClusterTime, Epoch, FeedbackRules, Label, LimitName, Nanos, PermitId, ResourceName,
@@ -10,7 +11,8 @@ use super::{
 pub struct CallEvent {
     /// The resource that is called.
     pub resource: ResourceName,
-    /// Counts the resource's edits and resumes up to the event. A restriction from an earlier epoch does not take effect.
+    /// Counts the resource's edits and resumes up to the event. A restriction from an earlier epoch does not
+    /// take effect.
     pub epoch: Epoch,
     /// The call's permit. `None` if a worker has reported an outcome without naming a permit.
     pub permit: Option<PermitId>,
@@ -37,7 +39,8 @@ pub enum CallEventKind {
     ReturnedLate(Nanos),
     /// The vendor has served the call, or has rejected it as invalid.
     Served,
-    /// The vendor has served the call at an unknown time, because the report names no permit that is still stored.
+    /// The vendor has served the call at an unknown time, because the report names no permit that is still
+    /// stored.
     ServedEarlier,
     /// The vendor has refused the call, or has failed.
     Failed(Box<CallFailure>),
@@ -50,12 +53,13 @@ pub struct CallFailure {
     pub kind: FailureKind,
     /// The id that the tries of the call share.
     pub call_id: Option<CallId>,
-    /// The widest group of calls that the failure can concern, by the vendor's response, its preset and the limits.
+    /// The widest group of calls that the failure can concern, by the vendor's response, its preset and the
+    /// limits.
     pub group: CallScope,
     /// The wait that the vendor has stated.
     pub wait: Option<Nanos>,
-    /// The usage of the enforced limits that count the call's cost or give it a slot. Leaves out concurrency limits that calls
-    /// outside `group` use too.
+    /// The usage of the enforced limits that count the call's cost or give it a slot. Leaves out concurrency
+    /// limits that calls outside `group` use too.
     pub limits: Vec<LimitUse>,
     /// The resource's rules for reacting to the vendor's responses.
     pub feedback: FeedbackRules,
@@ -89,6 +93,7 @@ pub struct LimitUse {
     pub used: u64,
     /// Whether the vendor's response names this limit as exhausted.
     pub is_named: bool,
-    /// The labels by which the limit selects or separates calls. Empty if it counts all calls of a key together.
+    /// The labels by which the limit selects or separates calls. Empty if it counts all calls of a key
+    /// together.
     pub labels: Vec<super::CallLabel>,
 }

@@ -71,12 +71,14 @@ impl CallScope {
     }
 }
 
-/// Which fields of a [`CallScope`] are set: one bit each for the key, the operation, the consumer and the subject.
+/// Which fields of a [`CallScope`] are set: one bit each for the key, the operation, the consumer and the
+/// subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallShape(u8);
 
-/// The combinations of fields ([`CallShape`]) that the stored groups of calls use, so that a lookup can skip all other
-/// combinations. It is a bit set: four fields give 16 shapes, and bit n is set if the shape with the value n is present.
+/// The combinations of fields ([`CallShape`]) that the stored groups of calls use, so that a lookup can skip
+/// all other combinations. It is a bit set: four fields give 16 shapes, and bit n is set if the shape with
+/// the value n is present.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
 pub struct CallShapes(#[n(0)] u16);

@@ -1,13 +1,13 @@
 //! Updates of a resource's definition: which changes are rejected, and which limits keep their state.
 //!
-//! Throughout, `self` is the current definition and `to` is the new one. A limit's state is its recorded usage. A new limit
-//! takes over the state of at most one old limit, which is called its predecessor.
+//! Throughout, `self` is the current definition and `to` is the new one. A limit's state is its recorded
+//! usage. A new limit takes over the state of at most one old limit, which is called its predecessor.
 
 use super::{Limit, LimitName, Resource, Scope, Violation};
 
 impl Resource {
-    /// Checks that this definition can be updated to `to`. A limit that keeps its name, or gives its old name in `renamed_from`,
-    /// keeps its state. It therefore cannot change its kind, scope or dimension.
+    /// Checks that this definition can be updated to `to`. A limit that keeps its name, or gives its old name
+    /// in `renamed_from`, keeps its state. It therefore cannot change its kind, scope or dimension.
     ///
     /// # Errors
     ///
@@ -18,7 +18,8 @@ impl Resource {
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
-    /// Why the limit at `index` in `to` cannot take over the state that its name or its `renamed_from` claims.
+    /// Why the limit at `index` in `to` cannot take over the state that its name or its `renamed_from`
+    /// claims.
     fn limit_violation(&self, to: &Resource, index: usize) -> Option<Violation> {
         let limit = &to.limits[index];
         if let Some(problem) = self.rename_conflict(limit, &to.limits[..index], to) {
@@ -44,8 +45,9 @@ impl Resource {
         Some(Violation::new(format!("limits[{index}].renamed_from"), problem))
     }
 
-    /// Validates a newly set `renamed_from` of `limit`. Returns an error message if the old or the new name also belongs to
-    /// another limit, or if one of the `earlier` limits in the list already claims the same old name.
+    /// Validates a newly set `renamed_from` of `limit`. Returns an error message if the old or the new name
+    /// also belongs to another limit, or if one of the `earlier` limits in the list already claims the same
+    /// old name.
     fn rename_conflict(&self, limit: &Limit, earlier: &[Limit], to: &Resource) -> Option<String> {
         let old_name = limit.renamed_from.as_ref()?;
         let same_name = self.limits.iter().find(|current| current.name == limit.name);
@@ -73,8 +75,9 @@ impl Resource {
         ))
     }
 
-    /// For each limit of `to`, the index of the old limit whose state it takes over. That is the limit of the same name or,
-    /// failing that, a removed limit that is named in `renamed_from` or differs only in its name.
+    /// For each limit of `to`, the index of the old limit whose state it takes over. That is the limit of the
+    /// same name or, failing that, a removed limit that is named in `renamed_from` or differs only in its
+    /// name.
     pub fn predecessors(&self, to: &Resource) -> Vec<Option<usize>> {
         let mut predecessors = self.positions_by_name(to);
         self.pair_remaining(to, &mut predecessors, is_renamed);
@@ -82,9 +85,9 @@ impl Resource {
         predecessors
     }
 
-    /// Like `predecessors`, for two definitions that [`check_change`](Self::check_change) has not compared, such as a template and
-    /// its override. It pairs only limits of one kind, scope and dimension. A concurrency limit also takes over the slots of one
-    /// that counts the same calls under another name.
+    /// Like `predecessors`, for two definitions that [`check_change`](Self::check_change) has not compared,
+    /// such as a template and its override. It pairs only limits of one kind, scope and dimension. A
+    /// concurrency limit also takes over the slots of one that counts the same calls under another name.
     pub fn compatible_predecessors(&self, to: &Resource) -> Vec<Option<usize>> {
         let mut predecessors = self.predecessors(to);
         for (limit, predecessor) in to.limits.iter().zip(&mut predecessors) {
@@ -98,7 +101,8 @@ impl Resource {
         predecessors
     }
 
-    /// Gives each limit of `to` that has no predecessor in `predecessors` the first old limit that matches, and is not yet taken.
+    /// Gives each limit of `to` that has no predecessor in `predecessors` the first old limit that matches,
+    /// and is not yet taken.
     fn pair_remaining(
         &self,
         to: &Resource,
@@ -118,18 +122,18 @@ impl Resource {
         }
     }
 
-    /// For each limit of the new definition `to`, returns the index of the old limit with the same name, if any. Unlike
-    /// `predecessors`, this ignores renames.
+    /// For each limit of the new definition `to`, returns the index of the old limit with the same name, if
+    /// any. Unlike `predecessors`, this ignores renames.
     pub fn positions_by_name(&self, to: &Resource) -> Vec<Option<usize>> {
         let position = |limit: &Limit| self.limits.iter().position(|old| old.name == limit.name);
         to.limits.iter().map(position).collect()
     }
 
-    /// Finds likely mistakes in an update: the new definition `to` removes a limit, and adds a limit that starts with empty
-    /// counters. The user may have meant a rename.
+    /// Finds likely mistakes in an update: the new definition `to` removes a limit, and adds a limit that
+    /// starts with empty counters. The user may have meant a rename.
     ///
-    /// Each entry has the old name, the new name, and the property (kind, scope or dimension), if any, in which the two limits
-    /// differ so that the counters cannot be carried over.
+    /// Each entry has the old name, the new name, and the property (kind, scope or dimension), if any, in
+    /// which the two limits differ so that the counters cannot be carried over.
     pub fn doubtful_renames<'a>(
         &'a self,
         to: &'a Resource,
@@ -204,20 +208,22 @@ fn incompatibility(old: &Limit, new: &Limit) -> Option<Incompatibility> {
     None
 }
 
-/// Whether `limit` is a rate limit that does not start empty, because the usage of a `removed` rate limit is charged to it.
+/// Whether `limit` is a rate limit that does not start empty, because the usage of a `removed` rate limit is
+/// charged to it.
 fn inherits_usage(limit: &Limit, removed: &[&Limit]) -> bool {
     let is_replaced = true;
     is_rate(limit) && removed.iter().any(|old| is_rate(old) && counts_against(old, limit, is_replaced))
 }
 
-/// Whether the usage that `old` has recorded also counts against `new`. For example, the calls of the last minute count against
-/// a new hourly limit.
+/// Whether the usage that `old` has recorded also counts against `new`. For example, the calls of the last
+/// minute count against a new hourly limit.
 ///
-/// Both limits need the same dimension and scope. They must also have the same name, or `new` must cover the same operations
-/// for at least as long a period.
+/// Both limits need the same dimension and scope. They must also have the same name, or `new` must cover the
+/// same operations for at least as long a period.
 ///
-/// `is_replaced` means that the update removes `old`, which relaxes two rules. `new` may have a shorter period, because all the
-/// usage may be recent. And its scope may change to the whole resource or to each key.
+/// `is_replaced` means that the update removes `old`, which relaxes two rules. `new` may have a shorter
+/// period, because all the usage may be recent. And its scope may change to the whole resource or to each
+/// key.
 pub fn counts_against(old: &Limit, new: &Limit, is_replaced: bool) -> bool {
     let are_scopes_compatible =
         old.scope == new.scope || (is_replaced && matches!(new.scope, Scope::Resource | Scope::Key));

@@ -1,5 +1,5 @@
-//! Circuit breakers: when a vendor fails, calls to it stop for a while, and then a few probe calls test whether it has recovered
-//! (Nygard, 2007, "Release It!", chapter "Stability Patterns").
+//! Circuit breakers: when a vendor fails, calls to it stop for a while, and then a few probe calls test
+//! whether it has recovered (Nygard, 2007, "Release It!", chapter "Stability Patterns").
 
 use minicbor::{Decode, Encode};
 
@@ -7,15 +7,16 @@ use super::{CallOutcome, Label, Nanos, Resource, ResourceName, Scope, validate::
 
 /// The rules for when a circuit opens, which stops calls for a while, and for how it closes again.
 ///
-/// Failures are calls that ended with [`CallOutcome::ServerError`] or [`CallOutcome::Timeout`]. Other responses of the vendor are
-/// successes, except that [`CallOutcome::Throttled`], [`CallOutcome::NotSent`] and [`CallOutcome::Unknown`] count as neither.
+/// Failures are calls that ended with [`CallOutcome::ServerError`] or [`CallOutcome::Timeout`]. Other
+/// responses of the vendor are successes, except that [`CallOutcome::Throttled`], [`CallOutcome::NotSent`]
+/// and [`CallOutcome::Unknown`] count as neither.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CircuitBreaker {
     /// Whether the resource has one circuit breaker, or one for each of its keys.
     #[n(0)]
     pub scope: Scope,
-    /// The circuit opens after this many failures are reported in a row, each at most `window` after the previous failure. 0
-    /// disables this rule.
+    /// The circuit opens after this many failures are reported in a row, each at most `window` after the
+    /// previous failure. 0 disables this rule.
     #[n(1)]
     pub consecutive_failures: u32,
     /// The circuit opens when this percentage of the calls in `window` has failed. 0 disables this rule.
@@ -27,19 +28,21 @@ pub struct CircuitBreaker {
     /// The period over which `failure_percent` is measured. It slides in steps of a tenth of its length.
     #[n(4)]
     pub window: Nanos,
-    /// How long the circuit stays open the first time. The time doubles whenever a probe (a test call to the vendor) fails.
+    /// How long the circuit stays open the first time. The time doubles whenever a probe (a test call to the
+    /// vendor) fails.
     #[n(5)]
     pub open_for: Nanos,
-    /// The longest time that the circuit stays open before it allows probes (test calls), which makes it half-open. The circuit
-    /// also closes if it has been half-open for this long, and for at least `probe_timeout`, without a failed probe.
+    /// The longest time that the circuit stays open before it allows probes (test calls), which makes it
+    /// half-open. The circuit also closes if it has been half-open for this long, and for at least
+    /// `probe_timeout`, without a failed probe.
     #[n(6)]
     pub max_open_for: Nanos,
-    /// The maximum number of probes (test calls) in flight while the circuit is half-open. This many probes must succeed to close
-    /// the circuit.
+    /// The maximum number of probes (test calls) in flight while the circuit is half-open. This many probes
+    /// must succeed to close the circuit.
     #[n(7)]
     pub probes: u32,
-    /// If the outcome of a probe (test call) is not reported within this time, or before its lease ends, another probe may
-    /// replace it.
+    /// If the outcome of a probe (test call) is not reported within this time, or before its lease ends,
+    /// another probe may replace it.
     #[n(8)]
     pub probe_timeout: Nanos,
 }
@@ -65,15 +68,15 @@ pub struct CircuitStatus {
     /// Whether the circuit is closed, open or half-open.
     #[n(0)]
     pub state: CircuitState,
-    /// For an open circuit, the time until it is half-open. For a half-open circuit with all its probes (test calls) in flight,
-    /// the time until the first probe times out. Otherwise zero.
+    /// For an open circuit, the time until it is half-open. For a half-open circuit with all its probes (test
+    /// calls) in flight, the time until the first probe times out. Otherwise zero.
     #[n(1)]
     pub left: Nanos,
     /// How many times the circuit has opened since it was last closed.
     #[n(2)]
     pub times_opened: u32,
-    /// The number of failures since the last success. This field, `calls` and `failures` are frozen while the circuit is open or
-    /// half-open.
+    /// The number of failures since the last success. This field, `calls` and `failures` are frozen while the
+    /// circuit is open or half-open.
     #[n(3)]
     pub failures_in_row: u32,
     /// The number of successes and failures in the breaker's window.
@@ -82,14 +85,15 @@ pub struct CircuitStatus {
     /// The number of failures in the breaker's window.
     #[n(5)]
     pub failures: u64,
-    /// While the circuit is half-open: the number of probes (test calls) whose outcome has not been reported yet.
+    /// While the circuit is half-open: the number of probes (test calls) whose outcome has not been reported
+    /// yet.
     #[n(6)]
     pub probes_out: u32,
     /// While the circuit is half-open: the number of probes (test calls) that succeeded.
     #[n(7)]
     pub probes_succeeded: u32,
-    /// How long the circuit has been open or half-open. `None` if it is closed, or if an older version opened it without
-    /// recording the time.
+    /// How long the circuit has been open or half-open. `None` if it is closed, or if an older version opened
+    /// it without recording the time.
     #[n(8)]
     pub open_for: Option<Nanos>,
     /// The outcome of the call that last opened the circuit, if known.
@@ -104,7 +108,8 @@ pub struct CircuitChange {
     pub resource: ResourceName,
     /// The key that the circuit belongs to. Empty for the circuit of the whole resource.
     pub key: Label,
-    /// The circuit's new status. If the circuit closed, the status still shows how often, for how long and why it was open.
+    /// The circuit's new status. If the circuit closed, the status still shows how often, for how long and
+    /// why it was open.
     pub circuit: CircuitStatus,
 }
 
@@ -120,9 +125,9 @@ impl CircuitBreaker {
     /// The default for `max_open_for` if the user has set `open_for` but not `max_open_for`.
     pub const MAX_OPEN_FOR_IF_TUNED: Nanos = Nanos::from_secs(600);
 
-    /// The circuit breaker of each key, unless the resource defines its own per-key breaker. It opens only when the vendor
-    /// rejects the key. It rarely allows a test call, because credentials take long to repair and the other keys can serve the
-    /// calls.
+    /// The circuit breaker of each key, unless the resource defines its own per-key breaker. It opens only
+    /// when the vendor rejects the key. It rarely allows a test call, because credentials take long to repair
+    /// and the other keys can serve the calls.
     pub const FOR_REJECTED_KEYS: CircuitBreaker = CircuitBreaker {
         scope: Scope::Key,
         consecutive_failures: 1,
@@ -137,8 +142,9 @@ impl CircuitBreaker {
 }
 
 impl Default for CircuitBreaker {
-    /// Opens after five failures in a row, or when half of at least twenty calls in a minute fail. Stays open for 3 s at first
-    /// and for at most 20 s, and allows one probe (test call) at a time. An outage of two minutes then causes seven probes.
+    /// Opens after five failures in a row, or when half of at least twenty calls in a minute fail. Stays open
+    /// for 3 s at first and for at most 20 s, and allows one probe (test call) at a time. An outage of two
+    /// minutes then causes seven probes.
     fn default() -> CircuitBreaker {
         CircuitBreaker {
             scope: Scope::Resource,
@@ -155,7 +161,8 @@ impl Default for CircuitBreaker {
 }
 
 impl CallOutcome {
-    /// Whether the circuit breaker counts the outcome as a success. `None` if the outcome says nothing about the vendor's health.
+    /// Whether the circuit breaker counts the outcome as a success. `None` if the outcome says nothing about
+    /// the vendor's health.
     pub fn succeeded(self) -> Option<bool> {
         match self {
             CallOutcome::Ok | CallOutcome::ClientError => Some(true),

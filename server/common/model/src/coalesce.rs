@@ -1,5 +1,5 @@
-//! Coalescing: of several requests with the same coalesce key, one makes the vendor call and the others share its result. Also
-//! defines how long results are cached, and how they are invalidated.
+//! Coalescing: of several requests with the same coalesce key, one makes the vendor call and the others share
+//! its result. Also defines how long results are cached, and how they are invalidated.
 
 use std::sync::Arc;
 
@@ -7,12 +7,13 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 
 use super::{CoalesceKey, CoalesceKeyPrefix, Nanos, ResourceName, TokenId};
 
-/// The default lease of a permit that has a coalesce key but no slot of a concurrency limit. It needs a lease, because identical
-/// requests wait for its result. The public API documents this value.
+/// The default lease of a permit that has a coalesce key but no slot of a concurrency limit. It needs a
+/// lease, because identical requests wait for its result. The public API documents this value.
 pub const COALESCED_LEASE_DEFAULT: Nanos = Nanos::from_secs(60);
 
-/// How long a permit with a coalesce key and no slots still blocks other callers after its lease ends, in case the holder's clock
-/// runs slow. Equal to the default grace of a slot. The public API documents this value.
+/// How long a permit with a coalesce key and no slots still blocks other callers after its lease ends, in
+/// case the holder's clock runs slow. Equal to the default grace of a slot. The public API documents this
+/// value.
 pub const COALESCED_GRACE: Nanos = Nanos::from_secs(5);
 
 /// The result of a vendor call, to be shared with other requests that have the same coalesce key.
@@ -29,19 +30,21 @@ pub struct CallResult {
 impl CallResult {
     /// The minimum and default time for which a result is cached.
     ///
-    /// Requests that wait for the result read it from this cache. The time must be long enough for them to find a new leader
-    /// first.
+    /// Requests that wait for the result read it from this cache. The time must be long enough for them to
+    /// find a new leader first.
     pub const TTL_MIN: Nanos = Nanos::from_secs(5);
     /// The maximum time for which a result is cached.
     ///
-    /// It exceeds the time for which vendors resend an unacknowledged webhook, so the cache can be used to detect duplicate
-    /// webhooks.
+    /// It exceeds the time for which vendors resend an unacknowledged webhook, so the cache can be used to
+    /// detect duplicate webhooks.
     pub const TTL_MAX: Nanos = Nanos::from_secs(30 * 24 * 3600);
-    /// The maximum time for which a result is cached while the cluster still follows the rules of an older release.
+    /// The maximum time for which a result is cached while the cluster still follows the rules of an older
+    /// release.
     pub const LEGACY_TTL_MAX: Nanos = Nanos::from_secs(7 * 24 * 3600);
 }
 
-/// A result of at most [`ResultBytes::MAX`] bytes. Clones share the buffer, because many requests may receive the result at once.
+/// A result of at most [`ResultBytes::MAX`] bytes. Clones share the buffer, because many requests may receive
+/// the result at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResultBytes(Arc<[u8]>);
 
@@ -98,7 +101,8 @@ pub struct SharedResult {
     pub age: Nanos,
 }
 
-/// Invalidate cached results. Also invalidates the results of calls in flight, because these calls may have read outdated data.
+/// Invalidate cached results. Also invalidates the results of calls in flight, because these calls may have
+/// read outdated data.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct InvalidateResults {
     /// The resource whose results are invalidated.

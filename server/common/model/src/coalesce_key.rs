@@ -10,9 +10,9 @@ use super::{BadName, TokenId, name::no_control_characters};
 /// because it is a control character.
 const SEPARATOR: char = '\n';
 
-/// Identifies requests for the same vendor call within a resource, for example `contact/42` or the id of an event. Each team
-/// has its own namespace. The team is stored as a prefix and not as a field to keep the type small,
-/// because every permit has room for a coalesce key.
+/// Identifies requests for the same vendor call within a resource, for example `contact/42` or the id of an
+/// event. Each team has its own namespace. The team is stored as a prefix and not as a field to keep the type
+/// small, because every permit has room for a coalesce key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoalesceKey(Arc<str>);
 

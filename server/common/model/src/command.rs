@@ -10,11 +10,12 @@ use super::{
     TokenId, TokenName, VendorAnswer, WatchCache, WriteReport,
 };
 
-/// A change of the limiter's state, as stored in the log. It has already passed all validation that does not need the state.
+/// A change of the limiter's state, as stored in the log. It has already passed all validation that does not
+/// need the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
-    /// Request a permit. The request is in an `Arc` because several components hold it while it is in flight: the retry logic,
-    /// the metrics, the queue and the log entry.
+    /// Request a permit. The request is in an `Arc` because several components hold it while it is in flight:
+    /// the retry logic, the metrics, the queue and the log entry.
     #[n(0)]
     Acquire(#[cbor(n(0), with = "super::shared")] Arc<Acquire>),
     /// Extend a lease.
@@ -32,16 +33,16 @@ pub enum Command {
     /// Remove a resource.
     #[n(5)]
     DeleteResource(#[n(0)] DeleteResource),
-    /// Refund a grant whose client went away before it received the response. Only the node that noticed this proposes the
-    /// command.
+    /// Refund a grant whose client went away before it received the response. Only the node that noticed this
+    /// proposes the command.
     #[n(6)]
     GiveBack(#[n(0)] PermitId),
-    /// The worker that holds the permit has stopped sending heartbeats, so its call counts as unanswered. The permit itself stays
-    /// valid. Only the leader proposes this command.
+    /// The worker that holds the permit has stopped sending heartbeats, so its call counts as unanswered. The
+    /// permit itself stays valid. Only the leader proposes this command.
     #[n(25)]
     MarkSilent(#[n(0)] PermitId),
-    /// The worker that holds the permit is alive. This undoes `MarkSilent`, or [`Release::worker_may_be_gone`]. Only the leader
-    /// proposes this command.
+    /// The worker that holds the permit is alive. This undoes `MarkSilent`, or
+    /// [`Release::worker_may_be_gone`]. Only the leader proposes this command.
     #[n(26)]
     MarkAlive(#[n(0)] PermitId),
     /// Stop granting permits for a resource or a key for a while.
@@ -66,14 +67,15 @@ pub enum Command {
     /// Record which version of an OAuth refresh token a proxy has, or is about to use.
     #[n(23)]
     ClaimRefresh(#[n(0)] Box<RefreshClaim>),
-    /// Record in the audit log that a proxy has connected or removed a tenant (a customer's account at the vendor). The
-    /// limiter's state does not change.
+    /// Record in the audit log that a proxy has connected or removed a tenant (a customer's account at the
+    /// vendor). The limiter's state does not change.
     #[n(27)]
     RecordTenantChange(#[n(0)] ResourceName, #[n(1)] TenantChange),
     /// Record the outcome of a vendor call and the vendor's response.
     #[n(12)]
     Report(#[n(0)] Box<Report>),
-    /// Set or end a restriction, such as a pause or a reduced rate, with which the leader reacts to the vendor's responses.
+    /// Set or end a restriction, such as a pause or a reduced rate, with which the leader reacts to the
+    /// vendor's responses.
     #[n(24)]
     Restrict(#[n(0)] Box<Restrict>),
     /// Store a piece of a backup, and restore the backup if it is complete.
@@ -87,8 +89,9 @@ pub enum Command {
     RevokeToken(#[n(0)] TokenName),
     /// Request a permit from one specific resource, for a request that accepts several alternative resources.
     ///
-    /// Only the leader proposes this command, because only the leader knows which request is next in each queue. A retry is
-    /// matched against the original request with all its alternatives, regardless of which resource was chosen.
+    /// Only the leader proposes this command, because only the leader knows which request is next in each
+    /// queue. A retry is matched against the original request with all its alternatives, regardless of which
+    /// resource was chosen.
     #[n(10)]
     AcquireFrom {
         /// The original request, with all its alternatives.
@@ -176,7 +179,8 @@ pub struct Release {
     /// The actual amounts of the call, for the dimensions in which they differ from the acquired amounts.
     #[n(3)]
     pub amounts: BTreeMap<Dimension, u64>,
-    /// The result to share with other requests that have the same coalesce key. Only for a permit that has a coalesce key.
+    /// The result to share with other requests that have the same coalesce key. Only for a permit that has a
+    /// coalesce key.
     #[n(6)]
     pub result: Option<CallResult>,
     /// The rate-limit information from the vendor's response.
@@ -191,8 +195,8 @@ pub struct Release {
     /// The call got no response, so its slots stay taken until it has probably ended.
     #[cbor(n(9), default, skip_if = "std::ops::Not::not")]
     pub unanswered: bool,
-    /// The worker has cancelled the call, perhaps because it is shutting down. The call is treated like that of a dead worker
-    /// until a [`Command::MarkAlive`] follows. Only the leader sets this.
+    /// The worker has cancelled the call, perhaps because it is shutting down. The call is treated like that
+    /// of a dead worker until a [`Command::MarkAlive`] follows. Only the leader sets this.
     #[cbor(n(10), default, skip_if = "std::ops::Not::not")]
     pub worker_may_be_gone: bool,
 }
@@ -214,7 +218,8 @@ impl Release {
         }
     }
 
-    /// Whether the worker has given up a running call by itself, and not because of a timeout or a broken connection.
+    /// Whether the worker has given up a running call by itself, and not because of a timeout or a broken
+    /// connection.
     pub fn is_cancellation(&self) -> bool {
         self.unanswered && self.outcome == CallOutcome::Unknown
     }
@@ -253,8 +258,8 @@ pub struct UpdateResource {
     /// The new definition.
     #[n(0)]
     pub resource: Resource,
-    /// The generation (version number) of the definition that the update is based on. The update fails if the resource has
-    /// changed since.
+    /// The generation (version number) of the definition that the update is based on. The update fails if the
+    /// resource has changed since.
     #[n(1)]
     pub generation: u64,
     /// A description of the changes, for the audit log.

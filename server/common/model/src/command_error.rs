@@ -48,7 +48,8 @@ pub enum CommandError {
     )]
     #[n(32)]
     InstanceInUse(#[n(0)] ResourceName),
-    /// A limit per key, consumer or subject already has the maximum number of counters, and none of them is idle.
+    /// A limit per key, consumer or subject already has the maximum number of counters, and none of them is
+    /// idle.
     #[error(
         "limit {limit} counts {max} distinct values already, and none of them is idle; raise max_scope_values"
     )]
@@ -127,7 +128,8 @@ pub enum CommandError {
         #[n(1)]
         max: u64,
     },
-    /// The resource already has the maximum number of coalesced calls (calls whose result identical requests share) in flight.
+    /// The resource already has the maximum number of coalesced calls (calls whose result identical requests
+    /// share) in flight.
     #[error("the resource already has the maximum of {max} coalesced calls in flight")]
     #[n(14)]
     TooManyCoalescedCalls {

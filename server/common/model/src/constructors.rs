@@ -1,5 +1,5 @@
-//! Constructors for the kinds of limit. They give each optional setting its neutral value, so a new setting changes no test that
-//! does not use it.
+//! Constructors for the kinds of limit. They give each optional setting its neutral value, so a new setting
+//! changes no test that does not use it.
 
 use super::{Anchor, Concurrency, FixedWindow, LeakyBucket, Nanos, SlidingWindow, TokenBucket};
 
@@ -32,7 +32,8 @@ impl SlidingWindow {
 }
 
 impl Concurrency {
-    /// Slots for which `lease` is both the default and the longest lease. A slot is free as soon as its lease ends.
+    /// Slots for which `lease` is both the default and the longest lease. A slot is free as soon as its lease
+    /// ends.
     pub const fn new(slots: u32, lease: Nanos) -> Concurrency {
         Concurrency {
             slots,

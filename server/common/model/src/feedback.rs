@@ -9,11 +9,12 @@ use super::{Label, Nanos, Pause, Resource, VendorAnswer, validate::Validator};
 /// How a resource reacts to its vendor's responses.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FeedbackRules {
-    /// The vendor whose preset is used to parse responses, unless a report names another vendor. May be empty.
+    /// The vendor whose preset is used to parse responses, unless a report names another vendor. May be
+    /// empty.
     #[n(0)]
     pub vendor: Label,
-    /// The maximum time in which the rate ramps up to the full rate after an outage, or after a pause that the vendor requested.
-    /// Zero disables the ramp.
+    /// The maximum time in which the rate ramps up to the full rate after an outage, or after a pause that
+    /// the vendor requested. Zero disables the ramp.
     #[n(1)]
     pub ramp: Nanos,
     /// The percentage of the full rate at which grants resume after a pause or an outage.
@@ -22,11 +23,13 @@ pub struct FeedbackRules {
     /// The longest time for which a reduced rate stays constant before the limiter tries the full rate again.
     #[n(3)]
     pub pace_recovery: Nanos,
-    /// The lowest percentage of the full rate to which the vendor's refusals can reduce the rate. The controller ignores values
-    /// up to `PACE_FLOOR_PERCENT_DEFAULT`. With 100, refusals do not reduce the rate.
+    /// The lowest percentage of the full rate to which the vendor's refusals can reduce the rate. The
+    /// controller ignores values up to `PACE_FLOOR_PERCENT_DEFAULT`. With 100, refusals do not reduce the
+    /// rate.
     #[n(4)]
     pub pace_floor_percent: u32,
-    /// Caps how much vendor responses can reduce a limit, in percent of the limit. With 0, the numbers in responses are ignored.
+    /// Caps how much vendor responses can reduce a limit, in percent of the limit. With 0, the numbers in
+    /// responses are ignored.
     ///
     /// The cap applies to each of these:
     ///
@@ -41,8 +44,8 @@ pub struct FeedbackRules {
 }
 
 impl FeedbackRules {
-    /// The default of `pace_floor_percent`. The controller enforces that setting only if it is above this value, so by default,
-    /// repeated refusals can lower the rate below 10 %.
+    /// The default of `pace_floor_percent`. The controller enforces that setting only if it is above this
+    /// value, so by default, repeated refusals can lower the rate below 10 %.
     pub const PACE_FLOOR_PERCENT_DEFAULT: u32 = 10;
     /// The upper bound for `ramp` and `pace_recovery`.
     pub const LONGEST: Nanos = Nanos::from_secs(24 * 3600);
@@ -54,7 +57,8 @@ impl Default for FeedbackRules {
     /// The default rules:
     ///
     /// * After a pause, the rate starts at 10 % of the full rate, and reaches the full rate within 10 s.
-    /// * Refusals lower the rate, if necessary below 10 % (see `PACE_FLOOR_PERCENT_DEFAULT`). It starts to rise again after at most five minutes.
+    /// * Refusals lower the rate, if necessary below 10 % (see `PACE_FLOOR_PERCENT_DEFAULT`). It starts to
+    ///   rise again after at most five minutes.
     /// * The usage and limits that the vendor reports can reduce a limit by at most half.
     /// * One response can cause a pause of up to an hour.
     fn default() -> FeedbackRules {

@@ -1,9 +1,9 @@
-//! Glob patterns for operations: `*` matches any characters except `/`, `**` matches any characters, and `?` matches one
-//! character except `/`. Every other character matches itself.
+//! Glob patterns for operations: `*` matches any characters except `/`, `**` matches any characters, and `?`
+//! matches one character except `/`. Every other character matches itself.
 //!
-//! Patterns and operations are untrusted, so matching must not backtrack. It scans the operation once, and tracks the set of
-//! reachable positions in the pattern (Thompson, 1968, "Regular expression search algorithm"). The time is bounded by the product
-//! of the two lengths.
+//! Patterns and operations are untrusted, so matching must not backtrack. It scans the operation once, and
+//! tracks the set of reachable positions in the pattern (Thompson, 1968, "Regular expression search
+//! algorithm"). The time is bounded by the product of the two lengths.
 
 use crate::Label;
 
@@ -37,8 +37,8 @@ fn matches_with_wildcards(pattern: &str, text: &str) -> bool {
     reached.contains(pattern.len())
 }
 
-/// Matches the input character `c` against the pattern at byte position `position`. If it matches, adds the pattern positions at
-/// which matching continues to `next`.
+/// Matches the input character `c` against the pattern at byte position `position`. If it matches, adds the
+/// pattern positions at which matching continues to `next`.
 fn step(pattern: &str, position: usize, c: char, next: &mut Positions) {
     let rest = &pattern[position..];
     let Some(token) = rest.chars().next() else { return };
@@ -60,7 +60,8 @@ struct Positions([u64; 4]);
 const _: () = assert!(Label::MAX_BYTES < 4 * 64, "a pattern's end must fit in the set");
 
 impl Positions {
-    /// Adds the position `position`, and the positions after any stars that follow it, since a star may match the empty string.
+    /// Adds the position `position`, and the positions after any stars that follow it, since a star may match
+    /// the empty string.
     fn add(&mut self, pattern: &str, mut position: usize) {
         loop {
             self.0[position / 64] |= 1 << (position % 64);

@@ -1,5 +1,5 @@
-//! Encodes a `SmallVec` like any other list, for `#[cbor(with = "…")]`. Lists that are almost always short use a `SmallVec` to
-//! avoid an allocation.
+//! Encodes a `SmallVec` like any other list, for `#[cbor(with = "…")]`. Lists that are almost always short
+//! use a `SmallVec` to avoid an allocation.
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 use smallvec::{Array, SmallVec};

@@ -1,15 +1,16 @@
-//! The operations that a resource knows, and how it treats unknown operations. Without this check, the typo `serach` would
-//! silently escape a limit on `search`.
+//! The operations that a resource knows, and how it treats unknown operations. Without this check, the typo
+//! `serach` would silently escape a limit on `search`.
 
 use minicbor::{Decode, Encode};
 
 use super::{Label, Resource, validate::Validator};
 
-/// Lists additional valid operation names, and says how to treat a call whose operation is unknown. An operation that a limit or
-/// an operation cost mentions is valid without being listed here.
+/// Lists additional valid operation names, and says how to treat a call whose operation is unknown. An
+/// operation that a limit or an operation cost mentions is valid without being listed here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KnownOperations {
-    /// Patterns, as in [`Limit::operations`](super::Limit::operations). None is empty. At most [`KnownOperations::MAX`].
+    /// Patterns, as in [`Limit::operations`](super::Limit::operations). None is empty. At most
+    /// [`KnownOperations::MAX`].
     #[n(0)]
     pub patterns: Vec<Label>,
     /// The policy for calls with an unknown operation. A call without an operation never counts as unknown.

@@ -1,16 +1,17 @@
 //! Tollgate's data model: names, times, resource definitions, and the limiter's commands and their outcomes.
 //!
-//! Values of these types are always valid, because invalid input is rejected when it is parsed from the wire. The types are
-//! encoded directly (`minicbor`, by field number) in the log, in snapshots and between nodes. To keep versions compatible during
-//! a rolling upgrade, never reuse a field number, and make each new field optional or give it a default.
+//! Values of these types are always valid, because invalid input is rejected when it is parsed from the wire.
+//! The types are encoded directly (`minicbor`, by field number) in the log, in snapshots and between nodes.
+//! To keep versions compatible during a rolling upgrade, never reuse a field number, and make each new field
+//! optional or give it a default.
 //!
 //! # Terms
 //!
 //! The other crates of the server use these terms without defining them again.
 //!
 //! * A *key* names one of a resource's vendor credentials, such as an API key ([`Resource::keys`]).
-//! * A *consumer* is a named caller, such as `crm-sync`. An *operation* is a kind of call, such as `search`. A
-//!   *subject* is the entity that a call is about, such as an end user or a mailbox.
+//! * A *consumer* is a named caller, such as `crm-sync`. An *operation* is a kind of call, such as `search`.
+//!   A *subject* is the entity that a call is about, such as an end user or a mailbox.
 //! * A *scope value* is the key, consumer or subject that selects one of a limit's counters ([`Scope`]).
 //! * A *dimension* is a unit that a limit counts instead of the cost, such as `input_tokens` ([`Dimension`]).
 //! * A *shadow* limit is counted and reported, but not enforced ([`Limit::shadow`]).
@@ -18,9 +19,9 @@
 //!   ([`Resource::dispatch_tolerance`]).
 //! * A *budget* gives a group of consumers a *share* of a limit: a guaranteed minimum, the *reserve*, and a
 //!   maximum, the *ceiling* ([`Budget`]).
-//! * A *template* is a resource whose name ends in `/*`, such as `hubspot/*`. The first request for a matching
-//!   name, such as `hubspot/acme`, creates an *instance* with its own counters ([`InstanceRules`]). An
-//!   *override* is an explicit definition for such a name.
+//! * A *template* is a resource whose name ends in `/*`, such as `hubspot/*`. The first request for a
+//!   matching name, such as `hubspot/acme`, creates an *instance* with its own counters ([`InstanceRules`]).
+//!   An *override* is an explicit definition for such a name.
 //! * A *tenant* is a customer with its own vendor credentials, and usually its own instance.
 //! * A *team* is a group of access tokens that share permits, request ids, cached results and quotas
 //!   ([`Tokens::team`]).
@@ -28,8 +29,8 @@
 //!   its result ([`CoalesceKey`]).
 //! * A *refusal* is a vendor's response that rejects a call because of a limit, such as a 429. A *denial* is
 //!   Tollgate's own answer that it grants no permit now ([`Denial`]).
-//! * A *pace* is a temporarily reduced rate of grants ([`PaceStatus`]). A *ramp* is the pace that rises to the
-//!   full rate after a pause or an outage.
+//! * A *pace* is a temporarily reduced rate of grants ([`PaceStatus`]). A *ramp* is the pace that rises to
+//!   the full rate after a pause or an outage.
 //! * A *restriction* is a pause, a lower rate or fewer slots that the controller imposes on a group of calls
 //!   ([`Restriction`]).
 //! * An *upstream* is a proxy's route to one resource. A *deferred call* is a vendor call that a proxy stores

@@ -1,10 +1,11 @@
-//! The log version, which decides how commands are applied. The command line and the docs call its values "rules".
+//! The log version, which decides how commands are applied. The command line and the docs call its values
+//! "rules".
 //!
-//! During an upgrade, nodes of two releases apply the same log, and a node replays old entries after each start. Both must
-//! reproduce the answers that clients received. So each log entry names its [`LogVersion`]. Wherever
-//! `Limiter::apply` behaves differently from an earlier release, it checks
-//! `Limiter::log_version` to choose the behaviour. Each such change has a constant here. Search for its
-//! name to find the code that depends on it, and delete the old behaviour once no supported release writes it.
+//! During an upgrade, nodes of two releases apply the same log, and a node replays old entries after each
+//! start. Both must reproduce the answers that clients received. So each log entry names its [`LogVersion`].
+//! Wherever `Limiter::apply` behaves differently from an earlier release, it checks `Limiter::log_version` to
+//! choose the behaviour. Each such change has a constant here. Search for its name to find the code that
+//! depends on it, and delete the old behaviour once no supported release writes it.
 
 use std::fmt;
 
@@ -45,22 +46,26 @@ impl LogVersion {
     /// The replicated state records the log version that each member supports.
     pub const MEMBER_VERSIONS_ARE_RECORDED: LogVersion = LogVersion(2);
 
-    /// For a fixed window that begins with its first call: the limiter allows for that call never reaching the vendor. The
-    /// vendor's window then begins later, and the limiter's window stays open until the vendor's has ended.
+    /// For a fixed window that begins with its first call: the limiter allows for that call never reaching
+    /// the vendor. The vendor's window then begins later, and the limiter's window stays open until the
+    /// vendor's has ended.
     pub const WINDOW_OPENING_CALL_MAY_BE_LOST: LogVersion = LogVersion(2);
 
-    /// After the dispatch tolerance is lowered, earlier permits still count with the tolerance under which they were granted.
+    /// After the dispatch tolerance is lowered, earlier permits still count with the tolerance under which
+    /// they were granted.
     pub const PERMITS_KEEP_DISPATCH_TOLERANCE: LogVersion = LogVersion(2);
 
-    /// When a vendor's response states the remaining quota, the limiter compares it with what its own counter had left when that
-    /// call was granted. If two responses in a row show a large difference, the limiter debits all of it.
+    /// When a vendor's response states the remaining quota, the limiter compares it with what its own counter
+    /// had left when that call was granted. If two responses in a row show a large difference, the limiter
+    /// debits all of it.
     pub const REMAINING_QUOTA_COMPARED_AT_GRANT: LogVersion = LogVersion(2);
 
-    /// A vendor's refusal halves the current rate of grants. If traffic started less than ten seconds ago, that rate is averaged
-    /// over the time since the start, and no longer over a full ten seconds.
+    /// A vendor's refusal halves the current rate of grants. If traffic started less than ten seconds ago,
+    /// that rate is averaged over the time since the start, and no longer over a full ten seconds.
     pub const RATE_MEASURED_SINCE_TRAFFIC_START: LogVersion = LogVersion(2);
 
-    /// A call that was never sent is removed from the measured throughput, and does not count against a reduced rate of grants.
+    /// A call that was never sent is removed from the measured throughput, and does not count against a
+    /// reduced rate of grants.
     pub const THROUGHPUT_OMITS_UNSENT_CALLS: LogVersion = LogVersion(2);
 
     /// A resource with keys remembers for a while which key a released permit had.
@@ -72,27 +77,32 @@ impl LogVersion {
     /// Access tokens, which authenticate clients, can be created and revoked.
     pub const TOKENS: LogVersion = LogVersion(2);
 
-    /// The replicated state includes the statistics of past vendor calls, and log entries record the number of waiting requests.
+    /// The replicated state includes the statistics of past vendor calls, and log entries record the number
+    /// of waiting requests.
     pub const HISTORY: LogVersion = LogVersion(2);
 }
 
 /// The changes of version 3, which include teams, backups and the audit log.
 impl LogVersion {
-    /// A window limit counts a call from the time at which it ended, because it has reached the vendor by then. This applies if
-    /// the call ended within the dispatch tolerance, or if clients have recently been slow to use their permits.
+    /// A window limit counts a call from the time at which it ended, because it has reached the vendor by
+    /// then. This applies if the call ended within the dispatch tolerance, or if clients have recently been
+    /// slow to use their permits.
     pub const CALLS_COUNT_FROM_THEIR_END: LogVersion = LogVersion(3);
 
-    /// The leader gives ids to new nodes, and a new non-voting member replaces the voting member that has the same address.
+    /// The leader gives ids to new nodes, and a new non-voting member replaces the voting member that has the
+    /// same address.
     pub const LEADER_ASSIGNS_NODE_IDS: LogVersion = LogVersion(3);
 
-    /// When the vendor refuses a call, only similar calls, such as those of the same operation or subject, are delayed.
+    /// When the vendor refuses a call, only similar calls, such as those of the same operation or subject,
+    /// are delayed.
     pub const REFUSALS_DELAY_ONLY_SIMILAR_CALLS: LogVersion = LogVersion(3);
 
-    /// Token buckets allow for calls that reach the vendor late, and all rate limits give a deadline for using a permit.
+    /// Token buckets allow for calls that reach the vendor late, and all rate limits give a deadline for
+    /// using a permit.
     pub const BUCKETS_EXPECT_LATE_CALLS: LogVersion = LogVersion(3);
 
-    /// The leader can be queried for its waiting requests and its proxies, and accepts reports from proxies. Log entries do not
-    /// change.
+    /// The leader can be queried for its waiting requests and its proxies, and accepts reports from proxies.
+    /// Log entries do not change.
     pub const LEADER_REPORTS_ACTIVITY: LogVersion = LogVersion(3);
 
     /// A renamed limit keeps its state.
@@ -110,49 +120,52 @@ impl LogVersion {
 
 /// The changes of version 4, which include templates, endpoints and the proxies' caches.
 impl LogVersion {
-    /// Only a burst of vendor refusals lowers the rate of grants, and it drops to the rate that the vendor accepted. The gradual
-    /// return to the full rate after a pause is shorter than the pause.
+    /// Only a burst of vendor refusals lowers the rate of grants, and it drops to the rate that the vendor
+    /// accepted. The gradual return to the full rate after a pause is shorter than the pause.
     pub const SLOWDOWN_TO_ACCEPTED_RATE: LogVersion = LogVersion(4);
 
-    /// Calls have an endpoint. A vendor refusal pauses only that endpoint or operation, until the vendor also refuses a second
-    /// one. Then all calls of the key are paused.
+    /// Calls have an endpoint. A vendor refusal pauses only that endpoint or operation, until the vendor also
+    /// refuses a second one. Then all calls of the key are paused.
     pub const REFUSALS_PAUSE_ENDPOINT_FIRST: LogVersion = LogVersion(4);
 
-    /// A failed retry does not count as a new failure for a circuit breaker or for lowering the rate of grants.
+    /// A failed retry does not count as a new failure for a circuit breaker or for lowering the rate of
+    /// grants.
     pub const RETRIES_COUNT_ONCE: LogVersion = LogVersion(4);
 
     /// An API key that the vendor rejects is taken out of rotation.
     pub const REJECTED_KEYS_LEAVE_ROTATION: LogVersion = LogVersion(4);
 
-    /// A limit that was lowered to the amount that the vendor reports follows later reports, both down and back up.
+    /// A limit that was lowered to the amount that the vendor reports follows later reports, both down and
+    /// back up.
     pub const LIMITS_FOLLOW_LATEST_VENDOR_REPORT: LogVersion = LogVersion(4);
 
-    /// For a fixed window that begins with its first call: the limiter assumes that this call reached the vendor, unless the
-    /// client reports otherwise.
+    /// For a fixed window that begins with its first call: the limiter assumes that this call reached the
+    /// vendor, unless the client reports otherwise.
     pub const WINDOW_OPENING_CALL_PRESUMED_ARRIVED: LogVersion = LogVersion(4);
 
     /// The cluster records which of the responses on proxies' disks are stale.
     pub const CACHES_ARE_VALIDATED: LogVersion = LogVersion(4);
 
-    /// The replicated state includes a unique id of the cluster's creation, and the proxies that should be running.
+    /// The replicated state includes a unique id of the cluster's creation, and the proxies that should be
+    /// running.
     pub const FOUNDING_AND_PROXIES_ARE_RECORDED: LogVersion = LogVersion(4);
 
-    /// Restoring a backup frees all slots. If a limit with a short period bounds how much of a longer limit was used since the
-    /// backup, the restore debits that bound instead of pausing the resource.
+    /// Restoring a backup frees all slots. If a limit with a short period bounds how much of a longer limit
+    /// was used since the backup, the restore debits that bound instead of pausing the resource.
     pub const RESTORES_DEBIT_UNKNOWN_USE: LogVersion = LogVersion(4);
 
     /// Audit events say what changed.
     pub const AUDIT_HAS_DETAILS: LogVersion = LogVersion(4);
 
-    /// If a vendor states that a call cost less than its permit acquired, the difference is refunded. Stated costs also correct
-    /// limits with a dimension, and are read from responses with a 4xx status.
+    /// If a vendor states that a call cost less than its permit acquired, the difference is refunded. Stated
+    /// costs also correct limits with a dimension, and are read from responses with a 4xx status.
     pub const VENDOR_COSTS_CORRECT_DEBITS: LogVersion = LogVersion(4);
 
     /// The figures in a vendor's response do not apply to limits that count only other operations.
     pub const VENDOR_FIGURES_PER_OPERATION: LogVersion = LogVersion(4);
 
-    /// A request marks the fields that a node has derived from the call's HTTP route. A retry is compared without those fields, so it
-    /// is recognised even if another node derives other values.
+    /// A request marks the fields that a node has derived from the call's HTTP route. A retry is compared
+    /// without those fields, so it is recognised even if another node derives other values.
     pub const ROUTE_DERIVED_FIELDS_ARE_MARKED: LogVersion = LogVersion(4);
 
     /// A response that says that no quota is left pauses similar calls, even if the vendor served the call.
@@ -161,14 +174,16 @@ impl LogVersion {
     /// A limit with a dimension records how many calls in a row have passed it without an amount.
     pub const UNCOUNTED_CALLS_ARE_RECORDED: LogVersion = LogVersion(4);
 
-    /// A resource whose name ends in `/*` is a template, from which the first request for a matching name creates an instance.
+    /// A resource whose name ends in `/*` is a template, from which the first request for a matching name
+    /// creates an instance.
     pub const TEMPLATES: LogVersion = LogVersion(4);
 
-    /// The leader passes requests to retry dead letters (deferred calls that have failed for good) to the proxies.
+    /// The leader passes requests to retry dead letters (deferred calls that have failed for good) to the
+    /// proxies.
     pub const DEFERRED_CALLS: LogVersion = LogVersion(4);
 
-    /// If an edit turns a calendar window into a window that begins with its first call, all usage is carried over. Earlier versions
-    /// could lose some, if a raised `max_clock_skew` had reopened the previous window.
+    /// If an edit turns a calendar window into a window that begins with its first call, all usage is carried
+    /// over. Earlier versions could lose some, if a raised `max_clock_skew` had reopened the previous window.
     pub const NEW_ANCHORS_KEEP_ALL_USE: LogVersion = LogVersion(4);
 }
 
@@ -177,20 +192,24 @@ impl LogVersion {
     /// Each resource has a budget for the retries of failed calls.
     pub const RETRIES_HAVE_A_BUDGET: LogVersion = LogVersion(5);
 
-    /// A 503 that asks for no wait counts as throttling, and not as an outage, if the vendor serves other calls between its 503s.
+    /// A 503 that asks for no wait counts as throttling, and not as an outage, if the vendor serves other
+    /// calls between its 503s.
     pub const INTERMITTENT_503_IS_THROTTLING: LogVersion = LogVersion(5);
 
-    /// Editing a resource never resets its usage. A rate limit inherits the usage of the limit that it replaces, and gets its own
-    /// usage back if it is restored after it was removed or shortened.
+    /// Editing a resource never resets its usage. A rate limit inherits the usage of the limit that it
+    /// replaces, and gets its own usage back if it is restored after it was removed or shortened.
     pub const EDITS_PRESERVE_USAGE: LogVersion = LogVersion(5);
 
-    /// A release can say that its call got no response. The slots then stay taken until the call has probably ended.
+    /// A release can say that its call got no response. The slots then stay taken until the call has probably
+    /// ended.
     pub const UNANSWERED_CALLS_KEEP_SLOTS: LogVersion = LogVersion(5);
 
-    /// If the vendor refuses calls while a concurrency limit is full, the limiter uses fewer of its slots instead of lowering the rate.
+    /// If the vendor refuses calls while a concurrency limit is full, the limiter uses fewer of its slots
+    /// instead of lowering the rate.
     pub const REFUSALS_REDUCE_SLOTS: LogVersion = LogVersion(5);
 
-    /// A reduced rate spaces calls evenly, and can be far below the defined limit. The limiter soon tries a higher rate again.
+    /// A reduced rate spaces calls evenly, and can be far below the defined limit. The limiter soon tries a
+    /// higher rate again.
     pub const SLOWDOWNS_TRY_HIGHER_RATES: LogVersion = LogVersion(5);
 
     /// The history leaves out a permit that is released without an outcome and at no cost.
@@ -199,53 +218,60 @@ impl LogVersion {
     /// The leader passes requests to pause, resume or cancel an import to the proxies.
     pub const IMPORTS: LogVersion = LogVersion(5);
 
-    /// A proxy that reports a write gets the cache versions before and after its report, which show whether another write overlapped.
+    /// A proxy that reports a write gets the cache versions before and after its report, which show whether
+    /// another write overlapped.
     pub const WRITE_REPORTS_RETURN_CACHE_VERSIONS: LogVersion = LogVersion(5);
 
     /// The cluster knows which version of each OAuth refresh token is the newest.
     pub const OAUTH_REFRESH_CLAIMS: LogVersion = LogVersion(5);
 
-    /// If one operation or endpoint fails but the last successful call was to another, the circuit needs more failures to open. If
-    /// the failures continue, the failing calls get only a small share of a busy rate limit.
+    /// If one operation or endpoint fails but the last successful call was to another, the circuit needs more
+    /// failures to open. If the failures continue, the failing calls get only a small share of a busy rate
+    /// limit.
     pub const CIRCUIT_TOLERATES_ONE_FAILING_ENDPOINT: LogVersion = LogVersion(5);
 }
 
 /// The changes of version 6, which include the leader's controller and the workers' heartbeats.
 impl LogVersion {
-    /// The usage attributed to programs outside Tollgate falls when the vendor's newer responses no longer show it. A limit
-    /// that is exhausted only by such usage still permits test calls.
+    /// The usage attributed to programs outside Tollgate falls when the vendor's newer responses no longer
+    /// show it. A limit that is exhausted only by such usage still permits test calls.
     pub const EXTERNAL_USAGE_CAN_DECREASE: LogVersion = LogVersion(6);
 
-    /// The limiter infers nothing from failed calls. It enforces the restrictions that the leader's controller writes to the log.
+    /// The limiter infers nothing from failed calls. It enforces the restrictions that the leader's
+    /// controller writes to the log.
     pub const CONTROLLER_RESTRICTS: LogVersion = LogVersion(6);
 
-    /// The log keeps the last problems of a stopped proxy, so that a change of leader does not end their alerts.
+    /// The log keeps the last problems of a stopped proxy, so that a change of leader does not end their
+    /// alerts.
     pub const PROXY_PROBLEMS_ARE_REPLICATED: LogVersion = LogVersion(6);
 
     /// The slots of a call come back early if its worker stops sending heartbeats.
     pub const WORKER_HEARTBEATS: LogVersion = LogVersion(6);
 
-    /// If clients return permits that were too old to use, each return after the first makes the limiter assume that a few calls
-    /// reach the vendor late. In earlier versions, one return made all calls count as late for a while.
+    /// If clients return permits that were too old to use, each return after the first makes the limiter
+    /// assume that a few calls reach the vendor late. In earlier versions, one return made all calls count as
+    /// late for a while.
     pub const LATE_CALLS_ESTIMATED_PER_STALE_PERMIT: LogVersion = LogVersion(6);
 
     /// The audit log records that a tenant was connected or removed.
     pub const TENANTS_ARE_AUDITED: LogVersion = LogVersion(6);
 
-    /// A cost that is corrected upwards can make a first-request window more than half full, so that it grants nothing around its end.
+    /// A cost that is corrected upwards can make a first-request window more than half full, so that it
+    /// grants nothing around its end.
     pub const EXTRA_COSTS_FILL_WINDOWS: LogVersion = LogVersion(6);
 }
 
 /// The changes of version 7.
 impl LogVersion {
-    /// The call of a worker that is gone keeps its slots for as long as the longest call of the last day took. If the worker
-    /// returns, the call counts again.
+    /// The call of a worker that is gone keeps its slots for as long as the longest call of the last day
+    /// took. If the worker returns, the call counts again.
     pub const SLOTS_OUTLAST_THEIR_WORKER: LogVersion = LogVersion(7);
 
     /// The controller learns of permits that came back too old to use, and can widen the dispatch tolerance.
     pub const TOLERANCE_WIDENS: LogVersion = LogVersion(7);
 
-    /// At a circuit breaker with default settings, a probe that outlasts twice the last failure lets the next probe go.
+    /// At a circuit breaker with default settings, a probe that outlasts twice the last failure lets the next
+    /// probe go.
     pub const SLOW_PROBES_OVERLAP: LogVersion = LogVersion(7);
 
     /// After a quiet time, windows count the first calls from the vendor's first response.
@@ -254,8 +280,8 @@ impl LogVersion {
     /// The retry of a refused call prefers a key that has not refused it.
     pub const RETRIES_CHANGE_KEYS: LogVersion = LogVersion(7);
 
-    /// A wait holds only the refused call's subject unless it is known to concern more, and only its endpoint if the limit of its
-    /// operation has room.
+    /// A wait holds only the refused call's subject unless it is known to concern more, and only its endpoint
+    /// if the limit of its operation has room.
     pub const WAITS_DELAY_FEWER_CALLS: LogVersion = LogVersion(7);
 
     /// A token's consumers can be patterns.

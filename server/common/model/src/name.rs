@@ -1,4 +1,5 @@
-//! Validated string types for names. Each constructor enforces its type's rule, so the limiter never sees an invalid name.
+//! Validated string types for names. Each constructor enforces its type's rule, so the limiter never sees an
+//! invalid name.
 
 use std::{
     borrow::Borrow,
@@ -28,12 +29,12 @@ pub enum BadName {
     Malformed(&'static str),
 }
 
-/// The text of a name, or `None` if it is empty. Most optional names are empty, and cloning `None` touches no reference count.
-/// Sorts like the text itself.
+/// The text of a name, or `None` if it is empty. Most optional names are empty, and cloning `None` touches no
+/// reference count. Sorts like the text itself.
 type Text = Option<Arc<str>>;
 
-/// Defines a string type from its maximum length in bytes and a function that validates its text. `decoded by` names the
-/// constructor that validates a text from CBOR, which is `new` by default.
+/// Defines a string type from its maximum length in bytes and a function that validates its text.
+/// `decoded by` names the constructor that validates a text from CBOR, which is `new` by default.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, max $max:literal, $rule:expr) => {
         name!($(#[$doc])* $name, max $max, $rule, decoded by new);
@@ -106,8 +107,9 @@ macro_rules! name {
 }
 
 name!(
-    /// The name of a resource, such as `salesforce/acme`: parts of lower-case letters, digits, `.`, `_` and `-`, separated by
-    /// `/`. The name of a template ends in `/*`, and only [`ResourceName::or_template`] accepts it.
+    /// The name of a resource, such as `salesforce/acme`: parts of lower-case letters, digits, `.`, `_` and
+    /// `-`, separated by `/`. The name of a template ends in `/*`, and only [`ResourceName::or_template`]
+    /// accepts it.
     ResourceName, max 200, check_resource_name, decoded by or_template
 );
 
@@ -150,7 +152,8 @@ impl ResourceName {
         self.as_str().ends_with('*')
     }
 
-    /// Whether this is the name of a template that matches `name`. It matches every other name that begins with its prefix.
+    /// Whether this is the name of a template that matches `name`. It matches every other name that begins
+    /// with its prefix.
     pub fn is_template_for(&self, name: &ResourceName) -> bool {
         self != name
             && self.as_str().strip_suffix('*').is_some_and(|prefix| name.as_str().starts_with(prefix))
@@ -164,12 +167,14 @@ impl ResourceName {
 }
 
 name!(
-    /// A pattern for resource names. `*` matches any one part, and `**` at the end matches all remaining parts, as in `acme/**`.
+    /// A pattern for resource names. `*` matches any one part, and `**` at the end matches all remaining
+    /// parts, as in `acme/**`.
     ResourcePattern, max 200, check_resource_pattern
 );
 
 fn check_resource_pattern(text: &str) -> Result<(), BadName> {
-    // Validate the parts before a final `/**`. If `**` follows no slash, as when it is the whole pattern, `*` stands in.
+    // Validate the parts before a final `/**`. If `**` follows no slash, as when it is the whole pattern, `*`
+    // stands in.
     let leading_parts = match text.strip_suffix("**") {
         Some(before) => before.strip_suffix('/').unwrap_or("*"),
         None => text,
@@ -186,7 +191,8 @@ fn check_resource_pattern(text: &str) -> Result<(), BadName> {
 }
 
 impl ResourcePattern {
-    /// Whether the pattern matches `resource` and, if that is a template, every name that the template matches.
+    /// Whether the pattern matches `resource` and, if that is a template, every name that the template
+    /// matches.
     pub fn matches_whole(&self, resource: &ResourceName) -> bool {
         self.matches(resource) && (!resource.is_template() || self.as_str().ends_with("**"))
     }
@@ -227,8 +233,8 @@ fn check_limit_name(text: &str) -> Result<(), BadName> {
 pub type Dimension = LimitName;
 
 name!(
-    /// Free text without control characters that names a consumer, a subject, a key or an operation. May be empty where
-    /// the field is optional.
+    /// Free text without control characters that names a consumer, a subject, a key or an operation. May be
+    /// empty where the field is optional.
     #[derive(Default)]
     Label, max 200, |text| no_control_characters(text)
 );
@@ -265,8 +271,8 @@ name!(
 );
 
 name!(
-    /// An IANA time zone that the bundled database knows, such as `America/New_York`. The database is part of the binary,
-    /// never the machine's, so that all nodes agree.
+    /// An IANA time zone that the bundled database knows, such as `America/New_York`. The database is part of
+    /// the binary, never the machine's, so that all nodes agree.
     TimeZoneName, max 64, |text| match jiff::tz::TimeZone::get(text) {
         Ok(_) => Ok(()),
         Err(_) => Err(BadName::Malformed("is not an IANA time zone such as America/New_York")),

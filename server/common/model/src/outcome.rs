@@ -1,5 +1,5 @@
-//! The limiter's responses to commands. A denial is a normal outcome, not an error. A [`CommandError`] says what the caller can
-//! do next.
+//! The limiter's responses to commands. A denial is a normal outcome, not an error. A [`CommandError`] says
+//! what the caller can do next.
 
 use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
@@ -9,7 +9,8 @@ use super::{
     PaceStatus, Pause, PermitId, Resource, ResourceName, Restored, SharedResult, TokenId, VendorStatus,
 };
 
-/// The answer to one command: the outcome, or why the command could not be carried out. A rejection changes nothing.
+/// The answer to one command: the outcome, or why the command could not be carried out. A rejection changes
+/// nothing.
 pub type CommandResult = Result<CommandOutcome, CommandError>;
 
 /// The result of a command that was carried out.
@@ -33,16 +34,19 @@ pub enum CommandOutcome {
     /// A resource was deleted.
     #[n(5)]
     Deleted,
-    /// The answer to `GiveBack` if the permit was not refunded, because a retry of its request has received the permit since.
+    /// The answer to `GiveBack` if the permit was not refunded, because a retry of its request has received
+    /// the permit since.
     #[n(6)]
     Kept,
-    /// No permit is needed: another request with the same coalesce key has made the call. Nothing was debited.
+    /// No permit is needed: another request with the same coalesce key has made the call. Nothing was
+    /// debited.
     #[n(8)]
     Shared(#[n(0)] SharedResult),
     /// Cached results were invalidated. The value is their number.
     #[n(9)]
     Invalidated(#[n(0)] u64),
-    /// A write to the vendor was recorded. The first value is the number of cached results that were invalidated.
+    /// A write to the vendor was recorded. The first value is the number of cached results that were
+    /// invalidated.
     #[n(22)]
     WriteReported(#[n(0)] u64, #[n(1)] super::WriteVersions),
     /// A piece of a backup was stored. After the last piece, the value summarizes the restore.
@@ -66,8 +70,8 @@ pub enum CommandOutcome {
     /// A token was revoked.
     #[n(11)]
     TokenRevoked,
-    /// The report was applied. The first value is the time until permits are granted again for the report's key. It is zero if
-    /// permits are granted now, or if only an operator can lift the block.
+    /// The report was applied. The first value is the time until permits are granted again for the report's
+    /// key. It is zero if permits are granted now, or if only an operator can lift the block.
     #[n(7)]
     Reported(#[n(0)] Nanos, #[cbor(n(1), default, skip_if = "Retries::are_allowed")] Retries),
 }
@@ -97,7 +101,8 @@ pub struct StoredResource {
     /// The resource's definition.
     #[n(0)]
     pub resource: Resource,
-    /// The version of the definition. It increases with each change and is never reused, even after the resource is deleted.
+    /// The version of the definition. It increases with each change and is never reused, even after the
+    /// resource is deleted.
     #[n(1)]
     pub generation: u64,
     /// Set while the whole resource is paused.
@@ -141,24 +146,26 @@ pub struct Grant {
     /// The credential to use; empty when the resource has none.
     #[n(1)]
     pub key: Label,
-    /// The time within which the call must be sent. `None` if no enforced rate limit applies, or if the resource's
-    /// `dispatch_tolerance` is zero.
+    /// The time within which the call must be sent. `None` if no enforced rate limit applies, or if the
+    /// resource's `dispatch_tolerance` is zero.
     #[n(2)]
     pub use_within: Option<Nanos>,
     /// The duration of the lease. `None` unless the permit holds a slot, or its request has a coalesce key.
     #[n(3)]
     pub lease: Option<Nanos>,
-    /// The slots that the permit holds, one for each concurrency limit that applies, except shadow limits, which are not
-    /// enforced.
+    /// The slots that the permit holds, one for each concurrency limit that applies, except shadow limits,
+    /// which are not enforced.
     #[cbor(n(4), with = "super::inline")]
     pub slots: SmallVec<[Slot; 1]>,
-    /// The remaining capacity of each limit that applies. Empty if the grant repeats an earlier grant for a retry of the request.
+    /// The remaining capacity of each limit that applies. Empty if the grant repeats an earlier grant for a
+    /// retry of the request.
     #[cbor(n(5), with = "super::inline")]
     pub usage: SmallVec<[LimitUsage; 4]>,
     /// True if this repeats an earlier grant for the same request id. A replay debits nothing.
     #[n(6)]
     pub replayed: bool,
-    /// The index of the resource that granted the permit: 0 is the request's own resource, 1 its first alternative.
+    /// The index of the resource that granted the permit: 0 is the request's own resource, 1 its first
+    /// alternative.
     #[cbor(n(7), default)]
     pub alternative: u32,
 }
@@ -200,27 +207,29 @@ pub struct LimitUsage {
 /// Why a permit was denied, and when to retry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Denial {
-    /// The limit that caused the denial. If several limits are exhausted, this is the last to have room again.
+    /// The limit that caused the denial. If several limits are exhausted, this is the last to have room
+    /// again.
     ///
-    /// Also set if a limit grants only slowly because the vendor recently blocked it. `None` if the denial has any other cause.
+    /// Also set if a limit grants only slowly because the vendor recently blocked it. `None` if the denial
+    /// has any other cause.
     #[n(0)]
     pub limit: Option<LimitName>,
     /// All limits that have no room for the request, whatever the reason for the denial.
     #[n(1)]
     pub exhausted: Vec<ExhaustedLimit>,
-    /// The time until any pause is over and all limits have room. Exact unless other clients acquire or release permits, or an
-    /// operator intervenes. `None` if only an operator can lift the denial.
+    /// The time until any pause is over and all limits have room. Exact unless other clients acquire or
+    /// release permits, or an operator intervenes. `None` if only an operator can lift the denial.
     #[n(2)]
     pub retry_after: Option<Nanos>,
     /// Why the permit was denied.
     #[cbor(n(3), default)]
     pub reason: DenialReason,
-    /// The index of the resource that this denial describes, which is the first to become available: 0 is the request's own
-    /// resource, 1 its first alternative.
+    /// The index of the resource that this denial describes, which is the first to become available: 0 is the
+    /// request's own resource, 1 its first alternative.
     #[cbor(n(4), default)]
     pub alternative: u32,
-    /// The number of similar requests that wait for the resource. The leader fills in this field, because the limiter cannot see
-    /// the queue.
+    /// The number of similar requests that wait for the resource. The leader fills in this field, because the
+    /// limiter cannot see the queue.
     #[cbor(n(5), default)]
     pub waiting_ahead: u32,
 }
@@ -238,8 +247,8 @@ impl Denial {
         }
     }
 
-    /// Whether the request needs more than the whole limit, or the whole share of its budget, so that only an operator can make
-    /// it fit.
+    /// Whether the request needs more than the whole limit, or the whole share of its budget, so that only an
+    /// operator can make it fit.
     pub fn never_fits(&self) -> bool {
         let by_limits =
             matches!(self.reason, DenialReason::LimitExhausted | DenialReason::BudgetExhausted { .. });
@@ -277,11 +286,12 @@ pub enum DenialReason {
         #[n(0)]
         budget: Option<BudgetName>,
     },
-    /// Other requests wait for the limit and are served first. Never returned by the limiter, which does not know the queue.
+    /// Other requests wait for the limit and are served first. Never returned by the limiter, which does not
+    /// know the queue.
     #[n(4)]
     OthersWait,
-    /// Another request with the same coalesce key is making the call. `retry_after` is the latest time at which another request
-    /// may take over, unless the lease is renewed.
+    /// Another request with the same coalesce key is making the call. `retry_after` is the latest time at
+    /// which another request may take over, unless the lease is renewed.
     #[n(9)]
     CallUnderWay,
     /// The vendor is failing, so the circuit breaker allows no calls for a while, or only a few test calls.
@@ -294,11 +304,12 @@ pub enum DenialReason {
         #[n(1)]
         circuit: Box<CircuitStatus>,
     },
-    /// After a pause or the vendor's refusals, permits are granted more slowly than the limits allow. The reduced rate applies to
-    /// the limit that the denial names, or to the key if it names no limit.
+    /// After a pause or the vendor's refusals, permits are granted more slowly than the limits allow. The
+    /// reduced rate applies to the limit that the denial names, or to the key if it names no limit.
     #[n(6)]
     Paced {
-        /// The key whose rate is reduced. Empty if the reduced rate applies to the whole resource or to a limit.
+        /// The key whose rate is reduced. Empty if the reduced rate applies to the whole resource or to a
+        /// limit.
         #[n(0)]
         key: Label,
         /// The reduced rate.
@@ -331,10 +342,12 @@ pub struct ExhaustedLimit {
     /// The time until the limit has room for the request. [`Nanos::MAX`] if only an operator can make room.
     #[n(5)]
     pub retry_after: Nanos,
-    /// Set if a budget prevents the grant although the limit itself has room, or if the budget is outside its scheduled hours.
+    /// Set if a budget prevents the grant although the limit itself has room, or if the budget is outside its
+    /// scheduled hours.
     #[n(6)]
     pub budget: Option<BudgetCause>,
-    /// The request waits for a slot that a running call holds. `retry_after` then assumes that the call uses its whole lease.
+    /// The request waits for a slot that a running call holds. `retry_after` then assumes that the call uses
+    /// its whole lease.
     #[cbor(n(7), default, skip_if = "std::ops::Not::not")]
     pub waits_for_slot: bool,
 }

@@ -21,8 +21,8 @@ pub struct Work {
     /// The steps of the work, each a batch of calls to one resource. They run in parallel.
     #[n(2)]
     pub steps: Vec<WorkStep>,
-    /// The number of subjects (parties on whose behalf calls are made) over which the calls are evenly spread; 0 counts as 1.
-    /// Older nodes omit this field.
+    /// The number of subjects (parties on whose behalf calls are made) over which the calls are evenly
+    /// spread; 0 counts as 1. Older nodes omit this field.
     #[cbor(n(3), default)]
     pub subjects: u64,
 }
@@ -87,8 +87,8 @@ pub struct StepEstimate {
     /// The total number of calls in the step.
     #[n(0)]
     pub calls: u64,
-    /// The time until the last call can be made or, under a concurrency limit, until it has returned. `None` if the step is
-    /// impossible.
+    /// The time until the last call can be made or, under a concurrency limit, until it has returned. `None`
+    /// if the step is impossible.
     #[n(1)]
     pub duration: Option<Nanos>,
     /// The limit that delays the calls most, if any. For an impossible step, the limit that forbids it.
@@ -117,7 +117,8 @@ pub struct WorkRejection {
     /// The index of the invalid step.
     #[n(0)]
     pub step: u32,
-    /// [`CommandError::ResourceNotFound`], or [`CommandError::Invalid`] with the field names of [`super::Acquire`].
+    /// [`CommandError::ResourceNotFound`], or [`CommandError::Invalid`] with the field names of
+    /// [`super::Acquire`].
     #[n(1)]
     pub rejection: CommandError,
 }

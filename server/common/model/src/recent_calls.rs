@@ -23,7 +23,8 @@ pub struct CallGroup {
     /// The consumer. May be empty.
     #[n(0)]
     pub consumer: Label,
-    /// The endpoint, or else the operation. Empty if the calls name neither, or if the resource has too many endpoints.
+    /// The endpoint, or else the operation. Empty if the calls name neither, or if the resource has too many
+    /// endpoints.
     #[n(1)]
     pub endpoint: Label,
 }
@@ -40,7 +41,8 @@ pub struct CallCounts {
     /// The calls of the last five minutes.
     #[n(2)]
     pub five_minutes: FailureRate,
-    /// The calls of the last ten half minutes that had any. For a rare caller, that is more than five minutes.
+    /// The calls of the last ten half minutes that had any. For a rare caller, that is more than five
+    /// minutes.
     #[n(3)]
     pub latest: FailureRate,
     /// The position of the last failure among all results in the cluster.
@@ -57,7 +59,8 @@ pub struct CallCounts {
 /// How many calls have failed, of how many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct FailureRate {
-    /// The calls that were granted. It can be below `failed`, because a call fails after its grant, or without a permit.
+    /// The calls that were granted. It can be below `failed`, because a call fails after its grant, or
+    /// without a permit.
     #[n(0)]
     pub calls: u64,
     /// The calls that have failed because of the vendor, the network or the credential.

@@ -1,7 +1,7 @@
 //! Claims with which proxies keep each other from using an OAuth refresh token twice.
 //!
-//! Here, a grant is an OAuth authorization, not a permit. A vendor may replace the grant's refresh token on each use, so
-//! proxies record in the cluster which token is the newest, and who is using it.
+//! Here, a grant is an OAuth authorization, not a permit. A vendor may replace the grant's refresh token on
+//! each use, so proxies record in the cluster which token is the newest, and who is using it.
 
 use minicbor::{Decode, Encode};
 
@@ -10,8 +10,8 @@ use super::{Nanos, ResourceName, TokenId};
 /// States which version of a grant's refresh token a proxy has, and whether it is about to use it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RefreshClaim {
-    /// The resource or template that the OAuth grant is for. It is used only to check that the proxy's Tollgate token allows
-    /// the claim.
+    /// The resource or template that the OAuth grant is for. It is used only to check that the proxy's
+    /// Tollgate token allows the claim.
     #[n(0)]
     pub resource: ResourceName,
     /// A hash that identifies the grant.

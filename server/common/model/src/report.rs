@@ -14,8 +14,8 @@ pub struct Report {
     /// The resource that was called.
     #[n(0)]
     pub resource: ResourceName,
-    /// The key that the call used. If empty, the report is about the permit's key or, if the limiter has forgotten the permit,
-    /// about the whole resource.
+    /// The key that the call used. If empty, the report is about the permit's key or, if the limiter has
+    /// forgotten the permit, about the whole resource.
     #[n(1)]
     pub key: Label,
     /// The call's permit, which may have ended already. Its id shows the order in which calls were permitted.
@@ -27,8 +27,9 @@ pub struct Report {
     /// The rate-limit information from the vendor's response.
     #[n(4)]
     pub answer: VendorAnswer,
-    /// The call's operation; may be empty. The operation, `consumer` and `subject` select the limits that the vendor's response
-    /// is about. If the limiter still has a record of the permit, it takes all three from that record instead.
+    /// The call's operation; may be empty. The operation, `consumer` and `subject` select the limits that the
+    /// vendor's response is about. If the limiter still has a record of the permit, it takes all three from
+    /// that record instead.
     #[cbor(n(5), default)]
     pub operation: Label,
     /// The consumer that made the call.
@@ -37,14 +38,16 @@ pub struct Report {
     /// The subject on whose behalf the call was made.
     #[cbor(n(7), default)]
     pub subject: Label,
-    /// The vendor endpoint that was called; see [`Acquire::endpoint`](super::Acquire::endpoint). If the limiter still has a
-    /// record of the permit and that record has an endpoint, it uses that endpoint instead.
+    /// The vendor endpoint that was called; see [`Acquire::endpoint`](super::Acquire::endpoint). If the
+    /// limiter still has a record of the permit and that record has an endpoint, it uses that endpoint
+    /// instead.
     #[cbor(n(8), default, skip_if = "Label::is_empty")]
     pub endpoint: Label,
     /// Identifies the call across its retries.
     #[n(9)]
     pub call_id: Option<CallId>,
-    /// If the report creates an instance of a resource template, the instance counts against the quota of this team.
+    /// If the report creates an instance of a resource template, the instance counts against the quota of
+    /// this team.
     #[n(10)]
     pub team: Option<TokenId>,
 }
@@ -86,30 +89,31 @@ impl CallId {
 /// The rate-limit information in a vendor's response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct VendorAnswer {
-    /// How long the vendor asks callers to wait, from now: [`super::Pause::SHORTEST`] to [`VendorAnswer::LONGEST_WAIT`]. Capped at
-    /// [`super::FeedbackRules::longest_wait`].
+    /// How long the vendor asks callers to wait, from now: [`super::Pause::SHORTEST`] to
+    /// [`VendorAnswer::LONGEST_WAIT`]. Capped at [`super::FeedbackRules::longest_wait`].
     #[n(0)]
     pub wait: Option<Nanos>,
     /// A human-readable reason for the wait.
     #[n(1)]
     pub reason: Label,
-    /// The limits that the vendor says were exceeded. If they all cover only some calls, such as those of one operation, only
-    /// those calls are paused. Other calls with the same key continue.
+    /// The limits that the vendor says were exceeded. If they all cover only some calls, such as those of one
+    /// operation, only those calls are paused. Other calls with the same key continue.
     #[cbor(n(2), default)]
     pub exhausted: Vec<LimitName>,
     /// The figures that the vendor reported for each limit; at most [`super::Resource::MAX_LIMITS`] entries.
     #[cbor(n(3), default)]
     pub limits: Vec<ReportedLimit>,
-    /// The cost that the vendor charged for the call. It corrects the permit's debits on limits without a dimension, unless the
-    /// release states a cost.
+    /// The cost that the vendor charged for the call. It corrects the permit's debits on limits without a
+    /// dimension, unless the release states a cost.
     #[n(4)]
     pub cost: Option<u64>,
-    /// Says which other calls the vendor would refuse too. For example, `[Subject]` means all calls with the same key and subject
-    /// as the refused call. `None` if the vendor does not say. Ignored if `exhausted` names limits of the resource.
+    /// Says which other calls the vendor would refuse too. For example, `[Subject]` means all calls with the
+    /// same key and subject as the refused call. `None` if the vendor does not say. Ignored if `exhausted`
+    /// names limits of the resource.
     #[n(5)]
     pub concerns: Option<Vec<CallLabel>>,
-    /// The vendor limits each LLM model separately, so `exhausted` and `limits` describe only the model of this call. The call's
-    /// operation or endpoint names the model.
+    /// The vendor limits each LLM model separately, so `exhausted` and `limits` describe only the model of
+    /// this call. The call's operation or endpoint names the model.
     #[cbor(n(6), default, skip_if = "std::ops::Not::not")]
     pub is_per_model: bool,
     /// The vendor rejected the credential, or the account has no credit.
@@ -118,20 +122,23 @@ pub struct VendorAnswer {
     /// The HTTP status of a call that has failed, for monitoring. 0: unknown.
     #[cbor(n(8), default, skip_if = "super::is_zero")]
     pub status: u16,
-    /// The amount that the vendor charged in each dimension. It corrects the permit's debits, unless the release states an amount.
+    /// The amount that the vendor charged in each dimension. It corrects the permit's debits, unless the
+    /// release states an amount.
     #[cbor(n(9), default, skip_if = "BTreeMap::is_empty")]
     pub amounts: BTreeMap<Dimension, u64>,
     /// The vendor says that nothing is left of a quota that the resource does not know by name.
     #[n(10)]
     pub spent: Option<SpentQuota>,
-    /// The proxy and the clients delay a retry for this wait by themselves, because it is a `Retry-After` of up to a minute.
+    /// The proxy and the clients delay a retry for this wait by themselves, because it is a `Retry-After` of
+    /// up to a minute.
     #[cbor(n(11), default, skip_if = "std::ops::Not::not")]
     pub caller_waits: bool,
-    /// The failure was classified as a problem with the credential. This is for monitoring, and the key may still work for
-    /// other calls.
+    /// The failure was classified as a problem with the credential. This is for monitoring, and the key may
+    /// still work for other calls.
     #[cbor(n(12), default, skip_if = "std::ops::Not::not")]
     pub blames_credential: bool,
-    /// The limit of the call's operation has room, so `Operation` in `concerns` stands for the call's endpoint.
+    /// The limit of the call's operation has room, so `Operation` in `concerns` stands for the call's
+    /// endpoint.
     #[cbor(n(13), default, skip_if = "std::ops::Not::not")]
     pub is_endpoint_only: bool,
     /// The limit that standard headers state. This is for monitoring.
@@ -140,8 +147,8 @@ pub struct VendorAnswer {
 }
 
 impl VendorAnswer {
-    /// The longest wait that one response can cause, which bounds the damage of a wrong header. If the vendor still throttles
-    /// calls afterwards, its next response says so again.
+    /// The longest wait that one response can cause, which bounds the damage of a wrong header. If the vendor
+    /// still throttles calls afterwards, its next response says so again.
     pub const LONGEST_WAIT: Nanos = Nanos::from_secs(3600);
 }
 

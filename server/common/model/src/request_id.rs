@@ -65,7 +65,8 @@ impl<C> Encode<C> for RequestId {
 
 impl<'b, C> Decode<'b, C> for RequestId {
     fn decode(d: &mut Decoder<'b>, ctx: &mut C) -> Result<Self, minicbor::decode::Error> {
-        // The input is `[token, text]` or only the text. `datatype` peeks, whereas `array` consumes the array's header.
+        // The input is `[token, text]` or only the text. `datatype` peeks, whereas `array` consumes the
+        // array's header.
         let token = match d.datatype()? {
             Type::Array if d.array()? == Some(2) => Some(TokenId::decode(d, ctx)?),
             Type::Array => {

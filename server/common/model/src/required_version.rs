@@ -1,10 +1,11 @@
-//! The log version that a command needs. During an upgrade, the cluster refuses a command until all nodes support its version.
+//! The log version that a command needs. During an upgrade, the cluster refuses a command until all nodes
+//! support its version.
 
 use super::{Anchor, Command, Limit, LimitKind, LogVersion, Resource, ResourceName, Restriction};
 
 impl Command {
-    /// The lowest log version that a node must support to understand all of this command. List every new command, field or kind
-    /// of limit here.
+    /// The lowest log version that a node must support to understand all of this command. List every new
+    /// command, field or kind of limit here.
     pub fn required_log_version(&self) -> LogVersion {
         if self.administered_resource().is_some_and(ResourceName::is_template) {
             self.version_for_fields().max(LogVersion::TEMPLATES)
@@ -44,7 +45,8 @@ impl Command {
     }
 }
 
-/// The log version of the newest feature that a definition uses. The checks go from the newest feature to the oldest.
+/// The log version of the newest feature that a definition uses. The checks go from the newest feature to the
+/// oldest.
 fn version_for_definition(resource: &Resource) -> LogVersion {
     let mut concurrency_limits = resource.limits.iter().filter_map(|limit| limit.kind.concurrency());
     if concurrency_limits.any(|slots| slots.unanswered_hold.is_some()) {

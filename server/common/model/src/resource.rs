@@ -1,4 +1,5 @@
-//! A resource as its owner defines it. [`Resource::validate`] holds all rules that go beyond a single field's type.
+//! A resource as its owner defines it. [`Resource::validate`] holds all rules that go beyond a single field's
+//! type.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +16,16 @@ pub struct Resource {
     /// The resource's name, which never changes.
     #[n(0)]
     pub name: ResourceName,
-    /// 1 to [`Resource::MAX_LIMITS`] limits with distinct names. A request needs room in every limit that applies to it.
+    /// 1 to [`Resource::MAX_LIMITS`] limits with distinct names. A request needs room in every limit that
+    /// applies to it.
     #[n(1)]
     pub limits: Vec<Limit>,
-    /// The names of the credentials that the vendor limits separately. Names are distinct and not empty. If several keys have
-    /// equally much room left in their limits, the first is chosen.
+    /// The names of the credentials that the vendor limits separately. Names are distinct and not empty. If
+    /// several keys have equally much room left in their limits, the first is chosen.
     #[n(2)]
     pub keys: Vec<Label>,
-    /// The longest time between a grant and the call's arrival at the vendor. Window limits count the call in every window in
-    /// which it may arrive.
+    /// The longest time between a grant and the call's arrival at the vendor. Window limits count the call in
+    /// every window in which it may arrive.
     #[n(3)]
     pub dispatch_tolerance: Nanos,
     /// How long a permit without slots is remembered, so that its release can refund it or correct its cost.
@@ -44,8 +46,8 @@ pub struct Resource {
     /// How the resource reacts to the vendor's responses.
     #[cbor(n(9), default)]
     pub feedback: Box<FeedbackRules>,
-    /// Default costs by operation, at most [`Resource::MAX_OPERATION_COSTS`]. A call that states no cost has the cost of the
-    /// first pattern that matches its operation, or 1 if none matches.
+    /// Default costs by operation, at most [`Resource::MAX_OPERATION_COSTS`]. A call that states no cost has
+    /// the cost of the first pattern that matches its operation, or 1 if none matches.
     #[cbor(n(10), default)]
     pub operation_costs: Vec<OperationCost>,
     /// The operations that the resource knows, and its policy for unknown operations.
@@ -57,7 +59,8 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// A resource with these limits and nothing else: no keys, budgets, circuit breaker or dispatch tolerance.
+    /// A resource with these limits and nothing else: no keys, budgets, circuit breaker or dispatch
+    /// tolerance.
     pub fn new(name: ResourceName, limits: Vec<Limit>) -> Resource {
         Resource {
             instances: name.is_template().then(InstanceRules::default),
@@ -94,11 +97,12 @@ pub struct Limit {
     /// The limit's name. When the resource is updated, a limit that keeps its name keeps its counters.
     #[n(0)]
     pub name: LimitName,
-    /// Patterns of the operations that the limit applies to (see [`crate::glob`]). If empty, it applies to all
-    /// operations.
+    /// Patterns of the operations that the limit applies to (see [`crate::glob`]). If empty, it applies to
+    /// all operations.
     #[n(1)]
     pub operations: Vec<Label>,
-    /// The dimension, such as `tokens`, whose amounts the limit counts. `None`: the limit counts the cost of calls.
+    /// The dimension, such as `tokens`, whose amounts the limit counts. `None`: the limit counts the cost of
+    /// calls.
     #[n(2)]
     pub dimension: Option<Dimension>,
     /// Whether the limit has one counter, or one for each key, consumer or subject.
@@ -172,8 +176,8 @@ impl LimitKind {
         }
     }
 
-    /// Like [`amount`](Self::amount), but returns the refill per period for a token bucket. Vendors report this number as their
-    /// limit.
+    /// Like [`amount`](Self::amount), but returns the refill per period for a token bucket. Vendors report
+    /// this number as their limit.
     pub fn amount_per_period(&self) -> u64 {
         match self {
             LimitKind::TokenBucket(bucket) => bucket.refill_amount,
@@ -181,9 +185,11 @@ impl LimitKind {
         }
     }
 
-    /// Returns a copy of this limit that grants at most `amount` per period. An `amount` of 0 is treated as 1.
+    /// Returns a copy of this limit that grants at most `amount` per period. An `amount` of 0 is treated
+    /// as 1.
     ///
-    /// A token bucket whose capacity exceeds its refill keeps that ratio: halving the refill also halves the capacity.
+    /// A token bucket whose capacity exceeds its refill keeps that ratio: halving the refill also halves the
+    /// capacity.
     pub fn at_most(&self, amount: u64) -> LimitKind {
         let amount = amount.max(1);
         let mut kind = self.clone();
@@ -209,7 +215,8 @@ impl LimitKind {
         kind
     }
 
-    /// The period in which [`amount_per_period`](Self::amount_per_period) is granted. `None` for a concurrency limit.
+    /// The period in which [`amount_per_period`](Self::amount_per_period) is granted. `None` for a
+    /// concurrency limit.
     pub fn period(&self) -> Option<Nanos> {
         match self {
             LimitKind::TokenBucket(bucket) => Some(bucket.refill_period),
@@ -220,8 +227,8 @@ impl LimitKind {
         }
     }
 
-    /// How long an exhausted limit takes to make its whole [`amount`](Self::amount) available again. `None` for a concurrency
-    /// limit.
+    /// How long an exhausted limit takes to make its whole [`amount`](Self::amount) available again. `None`
+    /// for a concurrency limit.
     pub fn full_refill_time(&self) -> Option<Nanos> {
         let LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period }) = self else {
             return self.period();
@@ -261,8 +268,8 @@ impl LimitKind {
     }
 }
 
-/// Returns `percent` percent of `amount`, rounded down. The percentage is capped at 100, so the product fits in 128 bits and the
-/// result in 64.
+/// Returns `percent` percent of `amount`, rounded down. The percentage is capped at 100, so the product fits
+/// in 128 bits and the result in 64.
 pub fn percent_of(amount: u64, percent: u32) -> u64 {
     (u128::from(amount) * u128::from(percent.min(100)) / 100) as u64
 }
@@ -304,7 +311,8 @@ pub struct FixedWindow {
     /// Where windows begin.
     #[n(2)]
     pub anchor: Anchor,
-    /// The maximum difference between the cluster's wall clock and the vendor's clock. Zero for [`Anchor::FirstRequest`].
+    /// The maximum difference between the cluster's wall clock and the vendor's clock. Zero for
+    /// [`Anchor::FirstRequest`].
     #[n(3)]
     pub max_clock_skew: Nanos,
 }
@@ -321,7 +329,8 @@ pub enum Anchor {
     /// A window begins with the first call after the previous window has closed.
     #[n(2)]
     FirstRequest,
-    /// Windows begin on this day of each month, at midnight in a time zone. If a month is too short, its last day is used.
+    /// Windows begin on this day of each month, at midnight in a time zone. If a month is too short, its last
+    /// day is used.
     #[n(3)]
     Month(#[n(0)] TimeZoneName, #[n(1)] u8),
     /// Windows begin on this weekday, from 1 (Monday) to 7, at midnight in a time zone.
@@ -330,7 +339,8 @@ pub enum Anchor {
 }
 
 impl Anchor {
-    /// The nominal `period` of daily, weekly and monthly windows, whose actual lengths vary. `None` for other anchors.
+    /// The nominal `period` of daily, weekly and monthly windows, whose actual lengths vary. `None` for other
+    /// anchors.
     pub fn nominal_period(&self) -> Option<Nanos> {
         const DAY: u64 = 24 * 3600;
         match self {
@@ -374,11 +384,12 @@ pub struct Concurrency {
     /// A held slot counts against the limit only after it has been held for this long.
     #[n(4)]
     pub counts_after: Nanos,
-    /// The extra time for which a slot stays blocked if its lease expires without a release, because its call may still be
-    /// running.
+    /// The extra time for which a slot stays blocked if its lease expires without a release, because its call
+    /// may still be running.
     #[n(5)]
     pub quarantine: Nanos,
-    /// How long a call without a response keeps its slot after it was sent. `None`: until it has probably ended.
+    /// How long a call without a response keeps its slot after it was sent. `None`: until it has probably
+    /// ended.
     #[n(6)]
     pub unanswered_hold: Option<Nanos>,
 }
@@ -398,8 +409,8 @@ impl Limit {
         }
     }
 
-    /// The amount that a call debits from this limit: one slot, its cost, or its amount in the limit's dimension. 0 means that
-    /// the limit does not apply to the call.
+    /// The amount that a call debits from this limit: one slot, its cost, or its amount in the limit's
+    /// dimension. 0 means that the limit does not apply to the call.
     pub fn weight(&self, cost: u64, amounts: &BTreeMap<Dimension, u64>) -> u64 {
         match (&self.kind, &self.dimension) {
             (LimitKind::Concurrency(_), _) => 1,
@@ -410,8 +421,8 @@ impl Limit {
 
     /// Which properties of a call, apart from its key, decide whether and where this limit counts it.
     ///
-    /// These are the operation, if the limit applies to only some operations, and the consumer or subject, if the limit has a
-    /// separate counter for each.
+    /// These are the operation, if the limit applies to only some operations, and the consumer or subject, if
+    /// the limit has a separate counter for each.
     pub fn call_labels(&self) -> impl Iterator<Item = CallLabel> {
         let by_scope = match self.scope {
             Scope::Resource | Scope::Key => None,

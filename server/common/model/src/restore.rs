@@ -17,8 +17,9 @@ pub struct RestorePiece {
     /// The contents of the piece, at most [`RestorePiece::BYTES_MAX`] bytes.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub bytes: Vec<u8>,
-    /// Whether to account for calls that were granted after the backup was taken. If set, the restore debits the most that those
-    /// calls could have used. If that has no bound, it pauses the resource until those calls no longer count against any limit.
+    /// Whether to account for calls that were granted after the backup was taken. If set, the restore debits
+    /// the most that those calls could have used. If that has no bound, it pauses the resource until those
+    /// calls no longer count against any limit.
     #[n(3)]
     pub pause: bool,
 }
@@ -26,8 +27,8 @@ pub struct RestorePiece {
 impl RestorePiece {
     /// The maximum size of a piece. The public API documents this value.
     ///
-    /// It does not bound the time that a piece takes to apply: a resource is decoded as a whole when its last piece arrives, so
-    /// one with very many counters can delay Raft heartbeats.
+    /// It does not bound the time that a piece takes to apply: a resource is decoded as a whole when its last
+    /// piece arrives, so one with very many counters can delay Raft heartbeats.
     pub const BYTES_MAX: usize = 256 << 10;
 }
 
@@ -40,15 +41,16 @@ pub struct Restored {
     /// The number of access tokens that were added.
     #[n(1)]
     pub tokens: u64,
-    /// The number of tokens that were skipped, because their name or credential was taken or the cluster has too many tokens.
+    /// The number of tokens that were skipped, because their name or credential was taken or the cluster has
+    /// too many tokens.
     #[n(2)]
     pub tokens_skipped: u64,
-    /// Until this time, the vendor may count more usage than the cluster knows of. That usage comes from calls that were granted
-    /// after the backup was taken, and that the restore did not debit.
+    /// Until this time, the vendor may count more usage than the cluster knows of. That usage comes from
+    /// calls that were granted after the backup was taken, and that the restore did not debit.
     #[n(3)]
     pub use_unknown_until: WallTime,
-    /// How much older the restored usage appears than it really is. This is nonzero if this cluster's time was already ahead of
-    /// the time of the backup's cluster, because cluster time cannot be set back.
+    /// How much older the restored usage appears than it really is. This is nonzero if this cluster's time
+    /// was already ahead of the time of the backup's cluster, because cluster time cannot be set back.
     #[n(4)]
     pub use_aged_by: Nanos,
     /// The number of limits from which the restore debited the maximum possible usage since the backup.

@@ -1,5 +1,6 @@
-//! Restrictions: temporary bounds that are tighter than a resource's limits, such as a lower rate after the vendor returns 429s.
-//! The controller, a component on the Raft leader that watches for failed vendor calls, proposes them.
+//! Restrictions: temporary bounds that are tighter than a resource's limits, such as a lower rate after the
+//! vendor returns 429s. The controller, a component on the Raft leader that watches for failed vendor calls,
+//! proposes them.
 //!
 //! The limiter enforces restrictions and lets them expire. It never decides on one.
 
@@ -13,8 +14,8 @@ pub struct Restrict {
     /// The resource whose calls are restricted.
     #[n(0)]
     pub resource: ResourceName,
-    /// How often the resource had been edited and resumed when the controller saw the failed calls. The command fails if the
-    /// resource has been edited or resumed since.
+    /// How often the resource had been edited and resumed when the controller saw the failed calls. The
+    /// command fails if the resource has been edited or resumed since.
     #[n(1)]
     pub epoch: Epoch,
     /// The restricted calls. `calls.operation` matches a call's operation or its endpoint.
@@ -28,8 +29,8 @@ pub struct Restrict {
     pub until: ClusterTime,
 }
 
-/// Counts the edits and resumes of a resource. Both end its restrictions, so a restriction that was proposed before them must not
-/// take effect after them.
+/// Counts the edits and resumes of a resource. Both end its restrictions, so a restriction that was proposed
+/// before them must not take effect after them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Epoch {
     /// The generation of the resource's definition.
@@ -52,12 +53,12 @@ pub enum Restriction {
     /// Fewer slots of a concurrency limit are usable.
     #[n(2)]
     Slots(#[n(0)] ReducedSlots),
-    /// A wait that the vendor asks for, as with `Retry-After`, delays only the call that received it. Other calls continue,
-    /// unless the vendor says that the wait applies to them.
+    /// A wait that the vendor asks for, as with `Retry-After`, delays only the call that received it. Other
+    /// calls continue, unless the vendor says that the wait applies to them.
     #[n(3)]
     OwnWaits,
-    /// Permits get this dispatch tolerance, as far as their limits can allow for it, and so count for longer. It applies to the
-    /// whole resource.
+    /// Permits get this dispatch tolerance, as far as their limits can allow for it, and so count for longer.
+    /// It applies to the whole resource.
     #[n(4)]
     Tolerance(#[n(0)] Nanos),
 }
@@ -68,12 +69,13 @@ pub struct ProbedPause {
     /// When the first probe is granted.
     #[n(0)]
     pub probe_at: ClusterTime,
-    /// The time between two probes. A retried call must wait one more such gap before it may be a probe, because a call that has
-    /// not failed yet is the better test.
+    /// The time between two probes. A retried call must wait one more such gap before it may be a probe,
+    /// because a call that has not failed yet is the better test.
     #[n(1)]
     pub probe_gap: Nanos,
-    /// Whether this endpoint keeps failing while the vendor's other endpoints work, and no rate limit explains the failures.
-    /// Waiting would not help then, so the pause delays only retries, which would use up the limits that other calls need.
+    /// Whether this endpoint keeps failing while the vendor's other endpoints work, and no rate limit
+    /// explains the failures. Waiting would not help then, so the pause delays only retries, which would use
+    /// up the limits that other calls need.
     #[n(2)]
     pub is_broken: bool,
     /// The failures that caused the pause.
@@ -85,8 +87,8 @@ pub struct ProbedPause {
 }
 
 impl ProbedPause {
-    /// Once an endpoint has been broken (see `is_broken`) for this long, a retry also waits for at most this long. The value is
-    /// about the time that the six attempts of a call take.
+    /// Once an endpoint has been broken (see `is_broken`) for this long, a retry also waits for at most this
+    /// long. The value is about the time that the six attempts of a call take.
     pub const BROKEN_ENDPOINT_WAIT_MAX: Nanos = Nanos::from_secs(15);
 }
 
@@ -99,7 +101,8 @@ pub struct ReducedRate {
     /// The rate that the vendor probably accepts.
     #[n(1)]
     pub estimate: u64,
-    /// The unreduced rate: the rate that the limits allow, or the callers' own rate if no limit has a short period.
+    /// The unreduced rate: the rate that the limits allow, or the callers' own rate if no limit has a short
+    /// period.
     #[n(2)]
     pub full: u64,
     /// The refusals that caused the reduction.
@@ -134,7 +137,8 @@ pub struct ReducedSlots {
     pub observed: Observed,
 }
 
-/// The observation behind a restriction: `failed` of `calls` consecutive calls failed, the last of them at the time `at`.
+/// The observation behind a restriction: `failed` of `calls` consecutive calls failed, the last of them at
+/// the time `at`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Observed {
     /// The number of calls that failed or were refused.

@@ -1,8 +1,8 @@
 //! Evaluates weekly opening hours in a time zone, using only the bundled time zone database.
 //!
-//! A schedule is open at an instant if the zone's local time then lies within its hours. An hour that a clock change skips is
-//! therefore never open, and a repeated hour is open twice. The limiter's `counter/calendar.rs` describes the hazard of updating
-//! the database.
+//! A schedule is open at an instant if the zone's local time then lies within its hours. An hour that a clock
+//! change skips is therefore never open, and a repeated hour is open twice. The limiter's
+//! `counter/calendar.rs` describes the hazard of updating the database.
 
 use std::ops::RangeInclusive;
 
@@ -16,8 +16,8 @@ use super::{Nanos, OpenHours, Schedule, WallTime};
 
 const MINUTES_PER_DAY: u16 = 24 * 60;
 
-/// How many days ahead `next_change` searches, in successive attempts. Every hour of a schedule recurs within a week, or within
-/// two weeks if a clock change skips it.
+/// How many days ahead `next_change` searches, in successive attempts. Every hour of a schedule recurs within
+/// a week, or within two weeks if a clock change skips it.
 const DAYS_AHEAD: [i64; 3] = [1, 8, 15];
 
 impl Schedule {
@@ -31,7 +31,8 @@ impl Schedule {
         if self.is_open(at) {
             return Nanos::ZERO;
         }
-        // If the schedule does not open within two weeks, clock changes skip its hours. Check again after that time.
+        // If the schedule does not open within two weeks, clock changes skip its hours. Check again after
+        // that time.
         let two_weeks = Nanos::from_secs(14 * 24 * 3600);
         self.next_change(at).map_or(two_weeks, |opens| Nanos(opens.0.saturating_sub(at.0).cast_unsigned()))
     }
@@ -57,7 +58,8 @@ impl Schedule {
 
     /// Whether the schedule's hours cover the whole week.
     pub fn never_closes(&self) -> bool {
-        // A gap can only begin where a time range ends. So there is no gap if every such end lies within some range.
+        // A gap can only begin where a time range ends. So there is no gap if every such end lies within some
+        // range.
         for hours in &self.open {
             // The end is exclusive, so an end at 24:00 is minute 0 of the next day.
             let ends_next_day = hours.to <= hours.from || hours.to == MINUTES_PER_DAY;
@@ -72,8 +74,8 @@ impl Schedule {
         true
     }
 
-    /// The sorted instants after `now` at which the schedule may open or close: the starts and ends of its time ranges, and the
-    /// zone's clock changes. Covers the rest of today and `days` more days.
+    /// The sorted instants after `now` at which the schedule may open or close: the starts and ends of its
+    /// time ranges, and the zone's clock changes. Covers the rest of today and `days` more days.
     fn boundaries(&self, zone: &TimeZone, now: Timestamp, days: i64) -> Vec<Timestamp> {
         let today = zone.to_datetime(now).date();
         let Some(horizon) =
@@ -84,7 +86,8 @@ impl Schedule {
 
         let clock_changes = zone.following(now).map(|change| change.timestamp());
         let mut boundaries: Vec<Timestamp> = clock_changes.take_while(|change| *change < horizon).collect();
-        // Add the starts and ends of all ranges on every day from yesterday on. `next_change` skips instants that change nothing.
+        // Add the starts and ends of all ranges on every day from yesterday on. `next_change` skips instants
+        // that change nothing.
         for day_start in (-1..=days).filter_map(|day| midnight_after(today, day)) {
             for minute in self.open.iter().flat_map(|hours| [hours.from, hours.to]) {
                 if let Ok(local_time) = day_start.checked_add(i64::from(minute).minutes()) {
@@ -143,8 +146,8 @@ fn timestamp_of(at: WallTime) -> Timestamp {
     Timestamp::from_nanosecond(i128::from(at.0)).expect("64 bits of ns lie in 1677 to 2262")
 }
 
-/// The instants that may correspond to `local_time`. If a clock change repeats that time, returns both occurrences. If
-/// a clock change skips it, returns one instant on each side of the change.
+/// The instants that may correspond to `local_time`. If a clock change repeats that time, returns both
+/// occurrences. If a clock change skips it, returns one instant on each side of the change.
 fn possible_instants(zone: &TimeZone, local_time: DateTime) -> impl Iterator<Item = Timestamp> {
     let ambiguous: AmbiguousTimestamp = zone.to_ambiguous_timestamp(local_time);
     [ambiguous.earlier(), ambiguous.later()].into_iter().flatten()
@@ -162,7 +165,8 @@ mod tests {
         WallTime(i64::try_from(timestamp.as_nanosecond()).unwrap())
     }
 
-    /// Each time range is a bit mask of weekdays (bit 0 is Monday), and its start and end in minutes after midnight.
+    /// Each time range is a bit mask of weekdays (bit 0 is Monday), and its start and end in minutes after
+    /// midnight.
     fn schedule(zone: &str, open: &[(u8, u16, u16)]) -> Schedule {
         let hours = |&(weekdays, from, to): &(u8, u16, u16)| OpenHours { weekdays, from, to };
         Schedule { time_zone: TimeZoneName::new(zone).unwrap(), open: open.iter().map(hours).collect() }

@@ -1,8 +1,10 @@
-//! Deliberate bugs that test the simulator: it enables one bug at a time, and verifies that its checkers catch it.
+//! Deliberate bugs that test the simulator: it enables one bug at a time, and verifies that its checkers
+//! catch it.
 //!
-//! `seeded_bug!("no-grace")` is true while that bug is enabled on the current thread. Without debug assertions it is the constant
-//! `false`, so release builds contain no seeded bugs. `tests/sim/src/seeded_bugs/` lists each bug with the checkers that must
-//! catch it. A bug in code that the simulator does not run must be caught by a test next to that code.
+//! `seeded_bug!("no-grace")` is true while that bug is enabled on the current thread. Without debug
+//! assertions it is the constant `false`, so release builds contain no seeded bugs.
+//! `tests/sim/src/seeded_bugs/` lists each bug with the checkers that must catch it. A bug in code that the
+//! simulator does not run must be caught by a test next to that code.
 
 use std::cell::Cell;
 
@@ -18,7 +20,8 @@ macro_rules! seeded_bug {
     };
 }
 
-/// Whether the named bug is enabled on this thread. [`seeded_bug!`] calls this in builds with debug assertions.
+/// Whether the named bug is enabled on this thread. [`seeded_bug!`] calls this in builds with debug
+/// assertions.
 pub fn is_active(name: &str) -> bool {
     ACTIVE.get().is_some_and(|active| active == name)
 }

@@ -6,9 +6,11 @@ use super::{
     SlidingWindow, TokenBucket, percent_of,
 };
 
-/// A budget's share of a bucket uses a period that is this many times the limit's period, so that percentages need no rounding.
+/// A budget's share of a bucket uses a period that is this many times the limit's period, so that percentages
+/// need no rounding.
 ///
-/// For example, 15 % of 10 per second becomes 150 per 100 seconds. The longest such period, 40,000 days, fits in 64 bits of ns.
+/// For example, 15 % of 10 per second becomes 150 per 100 seconds. The longest such period, 40,000 days, fits
+/// in 64 bits of ns.
 pub const SHARE_PERIODS: u64 = 100;
 
 impl Resource {
@@ -58,10 +60,11 @@ impl LimitKind {
         }
     }
 
-    /// Returns a copy of this token bucket's parameters with the capacity of `other`. Other kinds of limit are copied unchanged.
+    /// Returns a copy of this token bucket's parameters with the capacity of `other`. Other kinds of limit
+    /// are copied unchanged.
     ///
-    /// A counter that is updated from a smaller to a larger capacity treats the added tokens as spent. To make them available
-    /// at once, update it from `old.with_capacity_of(new)` instead of from `old`.
+    /// A counter that is updated from a smaller to a larger capacity treats the added tokens as spent. To
+    /// make them available at once, update it from `old.with_capacity_of(new)` instead of from `old`.
     pub fn with_capacity_of(&self, other: &LimitKind) -> LimitKind {
         match (self, other) {
             (LimitKind::TokenBucket(bucket), LimitKind::TokenBucket(TokenBucket { capacity, .. })) => {

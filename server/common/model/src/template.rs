@@ -26,7 +26,8 @@ impl InstanceRules {
 }
 
 impl Default for InstanceRules {
-    /// The default `max` stays below the default quota of one access token, which is 25 % of the cluster's 100,000 resources.
+    /// The default `max` stays below the default quota of one access token, which is 25 % of the cluster's
+    /// 100,000 resources.
     fn default() -> InstanceRules {
         InstanceRules { max: 20_000, idle_timeout: Nanos::from_secs(60) }
     }

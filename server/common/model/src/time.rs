@@ -77,8 +77,8 @@ impl Add for Nanos {
     }
 }
 
-/// A point in cluster time: nanoseconds since the cluster was founded. Cluster time is monotonic, and it is equal on all nodes
-/// because it comes from the log. It is unrelated to wall-clock time.
+/// A point in cluster time: nanoseconds since the cluster was founded. Cluster time is monotonic, and it is
+/// equal on all nodes because it comes from the log. It is unrelated to wall-clock time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ClusterTime(#[n(0)] pub u64);
@@ -104,14 +104,14 @@ impl Sub<Nanos> for ClusterTime {
     }
 }
 
-/// The wall-clock time that a majority of the nodes agrees on, in nanoseconds since the Unix epoch. Of the limits, only calendar
-/// windows use it.
+/// The wall-clock time that a majority of the nodes agrees on, in nanoseconds since the Unix epoch. Of the
+/// limits, only calendar windows use it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct WallTime(#[n(0)] pub i64);
 
-/// The timestamp that the leader gives a log entry: one moment, in both cluster time and wall time. The limiter never lets either
-/// time go backwards: it treats an earlier stamp as equal to the latest stamp.
+/// The timestamp that the leader gives a log entry: one moment, in both cluster time and wall time. The
+/// limiter never lets either time go backwards: it treats an earlier stamp as equal to the latest stamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Stamp {
     /// The moment in cluster time.

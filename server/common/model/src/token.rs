@@ -30,17 +30,19 @@ pub struct Token {
     /// The patterns of the resources that the token may access; at least one.
     #[n(3)]
     pub resources: Vec<ResourcePattern>,
-    /// The names and patterns of the consumers for which the token may request permits. If empty, it may name any consumer.
+    /// The names and patterns of the consumers for which the token may request permits. If empty, it may name
+    /// any consumer.
     #[n(4)]
     pub consumers: Vec<Label>,
     /// When the token expires. `None`: never.
     #[n(5)]
     pub ends_at: Option<WallTime>,
-    /// The token's quota of cluster-wide capacity, such as leases or places in the waiting queue: 1 to 100 percent.
+    /// The token's quota of cluster-wide capacity, such as leases or places in the waiting queue: 1 to 100
+    /// percent.
     #[n(6)]
     pub share_percent: u32,
-    /// The name of the token's team, if it differs from the token's name. The tokens of a team share their permits, cached
-    /// results, request ids and quota.
+    /// The name of the token's team, if it differs from the token's name. The tokens of a team share their
+    /// permits, cached results, request ids and quota.
     #[n(7)]
     pub team: Option<TokenName>,
 }
@@ -76,7 +78,8 @@ pub struct Permissions {
     /// Allows reading definitions and usage figures.
     #[n(1)]
     pub reading: bool,
-    /// Allows changing resources. If the token covers all resources, also allows changing cluster members and tokens.
+    /// Allows changing resources. If the token covers all resources, also allows changing cluster members and
+    /// tokens.
     #[n(2)]
     pub administration: bool,
 }
@@ -88,8 +91,8 @@ impl Token {
     /// The maximum length of a token's `resources`, and of its `consumers`.
     pub const ENTRIES_MAX: usize = 100;
 
-    /// The default `share_percent`. It keeps one token from exhausting the cluster, and is high enough that most tokens never
-    /// reach it.
+    /// The default `share_percent`. It keeps one token from exhausting the cluster, and is high enough that
+    /// most tokens never reach it.
     pub const SHARE_PERCENT_DEFAULT: u32 = 25;
 
     /// The token's quota of a cluster-wide capacity of size `capacity`; at least 1.
@@ -107,7 +110,8 @@ impl Token {
         self.resources.iter().any(|pattern| pattern.matches(resource))
     }
 
-    /// Whether the token may access `resource` and, if that is a template, every name that the template matches.
+    /// Whether the token may access `resource` and, if that is a template, every name that the template
+    /// matches.
     pub fn covers_whole(&self, resource: &ResourceName) -> bool {
         self.resources.iter().any(|pattern| pattern.matches_whole(resource))
     }
@@ -128,16 +132,19 @@ impl Token {
     }
 }
 
-/// Whether a token's `consumers` allow `consumer`. Only an entry with `*` is a pattern, so a name with `?` matches only itself.
+/// Whether a token's `consumers` allow `consumer`. Only an entry with `*` is a pattern, so a name with `?`
+/// matches only itself.
 pub fn allows_consumer<'a>(mut consumers: impl ExactSizeIterator<Item = &'a str>, consumer: &str) -> bool {
     consumers.len() == 0
         || consumers
             .any(|entry| entry == consumer || entry.contains('*') && crate::glob::matches(entry, consumer))
 }
 
-/// A cluster-wide capacity of which each access token may use only a quota. Requests beyond the quota are rejected.
+/// A cluster-wide capacity of which each access token may use only a quota. Requests beyond the quota are
+/// rejected.
 ///
-/// Capacities that are not listed here, such as cached results, evict an old entry instead of rejecting the request.
+/// Capacities that are not listed here, such as cached results, evict an old entry instead of rejecting the
+/// request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum TokenQuota {
     /// Permits with a lease.

@@ -34,7 +34,8 @@ struct TokenTable {
 }
 
 impl TokenTable {
-    /// Rebuilds `newest_by_team`. `joined` is sorted by token id, so each team's newest token overwrites its older tokens.
+    /// Rebuilds `newest_by_team`. `joined` is sorted by token id, so each team's newest token overwrites its
+    /// older tokens.
     fn rebuild_newest_by_team(&mut self) {
         self.newest_by_team = self.joined.iter().map(|(token, team)| (*team, *token)).collect();
     }

@@ -13,22 +13,23 @@ pub struct ResourceUsage {
     /// The figures of each limit, in the order of the definition.
     #[n(1)]
     pub limits: Vec<LimitFigures>,
-    /// The slots that permits currently hold, sorted by limit, counter and slot index. The list has at most as many entries as
-    /// the query asked for.
+    /// The slots that permits currently hold, sorted by limit, counter and slot index. The list has at most
+    /// as many entries as the query asked for.
     #[n(2)]
     pub held: Vec<HeldSlot>,
-    /// The number of permits that hold no concurrency slot, but are remembered so that their release can correct their cost.
+    /// The number of permits that hold no concurrency slot, but are remembered so that their release can
+    /// correct their cost.
     #[n(3)]
     pub settleable_permits: u64,
     /// The figures of each budget, in the order of the definition.
     #[cbor(n(4), default)]
     pub budgets: Vec<BudgetFigures>,
-    /// The consumers that hold slots or have waiting requests, sorted by name. If the resource has budgets, also includes
-    /// consumers whose usage still counts against a limit.
+    /// The consumers that hold slots or have waiting requests, sorted by name. If the resource has budgets,
+    /// also includes consumers whose usage still counts against a limit.
     #[cbor(n(5), default)]
     pub consumers: Vec<ConsumerFigures>,
-    /// The number of waiting requests. The limiter cannot see the queue, so the leader fills in this field and the `waiting`
-    /// field of each consumer.
+    /// The number of waiting requests. The limiter cannot see the queue, so the leader fills in this field
+    /// and the `waiting` field of each consumer.
     #[cbor(n(6), default)]
     pub waiting: u64,
     /// True if the leader's disk is full, so that it grants no permits. The leader fills in this field.
@@ -119,8 +120,8 @@ pub struct LimitFigures {
     /// The total number of counters that the limit has.
     #[n(2)]
     pub scope_values: u64,
-    /// For a limit that counts a dimension, such as LLM tokens: the number of consecutive served calls that reported no amount
-    /// for it.
+    /// For a limit that counts a dimension, such as LLM tokens: the number of consecutive served calls that
+    /// reported no amount for it.
     #[cbor(n(3), default, skip_if = "super::is_zero")]
     pub uncounted_calls: u64,
 }
@@ -128,7 +129,8 @@ pub struct LimitFigures {
 /// The live figures of a counter.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CounterFigures {
-    /// The key, consumer or subject that the counter belongs to. Empty if the limit counts the whole resource.
+    /// The key, consumer or subject that the counter belongs to. Empty if the limit counts the whole
+    /// resource.
     #[n(0)]
     pub scope_value: Label,
     /// The limit's effective amount: the defined amount, or less if the vendor reported a lower limit.
@@ -143,7 +145,8 @@ pub struct CounterFigures {
     /// The time until the whole amount is available again, assuming no more requests.
     #[n(4)]
     pub full_in: Nanos,
-    /// The part of `used` that the vendor's responses attribute to clients outside Tollgate, in the current period.
+    /// The part of `used` that the vendor's responses attribute to clients outside Tollgate, in the current
+    /// period.
     #[cbor(n(5), default)]
     pub used_by_others: u64,
     /// The remaining time for which the counter grants nothing, because the vendor has blocked this limit.
@@ -152,8 +155,8 @@ pub struct CounterFigures {
     /// The reduced rate at which grants resume after the vendor's block.
     #[n(7)]
     pub pace: Option<PaceStatus>,
-    /// For a concurrency limit: the vendor's refusals that caused Tollgate to reduce `amount` below the configured number of
-    /// slots.
+    /// For a concurrency limit: the vendor's refusals that caused Tollgate to reduce `amount` below the
+    /// configured number of slots.
     #[n(8)]
     pub refusals: Option<super::Refusals>,
 }
@@ -188,18 +191,19 @@ pub struct HeldSlot {
     /// How long the slot has been held.
     #[n(8)]
     pub held_for: Nanos,
-    /// The remaining time of the lease. Zero if the lease has expired, but the slot is still kept for the limit's `grace` and
-    /// `quarantine` times.
+    /// The remaining time of the lease. Zero if the lease has expired, but the slot is still kept for the
+    /// limit's `grace` and `quarantine` times.
     #[n(9)]
     pub lease_left: Nanos,
-    /// The time until the slot is free, if the call ended without a response and the vendor may still be processing it.
+    /// The time until the slot is free, if the call ended without a response and the vendor may still be
+    /// processing it.
     #[n(10)]
     pub free_in: Option<Nanos>,
 }
 
 impl HeldSlot {
-    /// Clears the permit's id, generation, subject and operation, for output that other clients may see. The consumer and the
-    /// times stay, because the resource's other figures show them too.
+    /// Clears the permit's id, generation, subject and operation, for output that other clients may see. The
+    /// consumer and the times stay, because the resource's other figures show them too.
     pub fn hide_permit(&mut self) {
         self.permit = PermitId(0);
         self.generation = 0;

@@ -1,7 +1,8 @@
-//! Validates a resource beyond the types of its fields. Violations name fields as the public API does. `budget_rules.rs`
-//! validates budgets.
+//! Validates a resource beyond the types of its fields. Violations name fields as the public API does.
+//! `budget_rules.rs` validates budgets.
 //!
-//! A check names its field in two parts, such as `"limits[0]", "name"`. The second is `None` if the first is the whole path.
+//! A check names its field in two parts, such as `"limits[0]", "name"`. The second is `None` if the first is
+//! the whole path.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -107,8 +108,9 @@ impl Resource {
             Self::MAX_DISPATCH_TOLERANCE,
         );
         validator.range("settle_within", None, self.settle_within, Nanos::ZERO, Self::MAX_SETTLE_WITHIN);
-        // Counters track only two windows, so a call must not be able to arrive in more than two. That holds if the dispatch
-        // tolerance is less than half of a window, because the clock skew is at most a quarter of a window.
+        // Counters track only two windows, so a call must not be able to arrive in more than two. That holds
+        // if the dispatch tolerance is less than half of a window, because the clock skew is at most a
+        // quarter of a window.
         let shortest = self.limits.iter().filter_map(|limit| limit.window_period()).min();
         if let Some(shortest) = shortest
             && self.dispatch_tolerance.0 >= shortest.0.div_ceil(2)
@@ -153,7 +155,8 @@ impl Limit {
         if self.dimension.is_some() && self.kind.concurrency().is_some() {
             validator.contradiction(path, "dimension", "must be empty for concurrency, which counts calls");
         }
-        // Require at least 1 if the limit has a counter per key, consumer or subject. A resource-wide limit may have 0.
+        // Require at least 1 if the limit has a counter per key, consumer or subject. A resource-wide limit
+        // may have 0.
         let min = if self.scope == Scope::Resource { 0 } else { 1 };
         validator.range(path, "max_scope_values", self.max_scope_values, min, Self::MAX_SCOPE_VALUES);
         let path = format!("{path}.{}", self.kind.field());
@@ -273,7 +276,8 @@ pub(super) struct Validator {
 }
 
 impl Validator {
-    /// Records a violation unless `value` is in `min..=max`. It names `path.field`, or just `path` if `field` is `None`.
+    /// Records a violation unless `value` is in `min..=max`. It names `path.field`, or just `path` if `field`
+    /// is `None`.
     pub(super) fn range<'a, T: PartialOrd + Display>(
         &mut self,
         path: &str,
@@ -288,8 +292,8 @@ impl Validator {
         }
     }
 
-    /// Checks that `value` is between `min` and `max`, where those bounds come from other fields. A violation is therefore
-    /// marked as a contradiction between fields.
+    /// Checks that `value` is between `min` and `max`, where those bounds come from other fields. A violation
+    /// is therefore marked as a contradiction between fields.
     pub(super) fn cross_field_range<'a, T: PartialOrd + Display>(
         &mut self,
         path: &str,
@@ -305,8 +309,8 @@ impl Validator {
         }
     }
 
-    /// Records a violation with its own message, and marks it as a contradiction. Most are conflicts between fields, but empty
-    /// entries of lists are reported in this way too.
+    /// Records a violation with its own message, and marks it as a contradiction. Most are conflicts between
+    /// fields, but empty entries of lists are reported in this way too.
     pub(super) fn contradiction<'a>(
         &mut self,
         path: &str,

@@ -4,19 +4,19 @@ use minicbor::{Decode, Encode};
 
 use super::{CallScope, CircuitStatus, Label, LimitName, Nanos, Pause, Refusals};
 
-/// The effects of the vendor's responses that are still in force: open circuit breakers, reduced rates, and limits that were
-/// lowered to the vendor's amounts.
+/// The effects of the vendor's responses that are still in force: open circuit breakers, reduced rates, and
+/// limits that were lowered to the vendor's amounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct VendorStatus {
     /// The status of each key that has recent failures, an open circuit breaker or a reduced rate.
     #[n(0)]
     pub conditions: Vec<VendorCondition>,
-    /// The limits that are enforced below their defined amount, or for which the vendor reports a different amount, in the order
-    /// of the definition.
+    /// The limits that are enforced below their defined amount, or for which the vendor reports a different
+    /// amount, in the order of the definition.
     #[n(1)]
     pub tightened: Vec<TightenedLimit>,
-    /// The groups of calls that are paused or slowed because the vendor refused similar calls. If there are many groups, only
-    /// those with the longest waits are listed.
+    /// The groups of calls that are paused or slowed because the vendor refused similar calls. If there are
+    /// many groups, only those with the longest waits are listed.
     #[cbor(n(2), default)]
     pub refused: Vec<RefusedCalls>,
 }
@@ -91,8 +91,8 @@ pub enum PaceCause {
 
 /// A limit whose size according to the vendor's responses differs from its definition.
 ///
-/// If the vendor's size is lower, the limiter enforces it, but reduces the limit by at most `trusted_percent`. If it is higher,
-/// the limiter keeps the defined size.
+/// If the vendor's size is lower, the limiter enforces it, but reduces the limit by at most
+/// `trusted_percent`. If it is higher, the limiter keeps the defined size.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TightenedLimit {
     /// The name of the limit.
@@ -104,7 +104,8 @@ pub struct TightenedLimit {
     /// The amount that is enforced.
     #[n(2)]
     pub amount: u64,
-    /// The amount that the vendor last reported. `None` if an older version lowered the limit without recording the report.
+    /// The amount that the vendor last reported. `None` if an older version lowered the limit without
+    /// recording the report.
     #[n(3)]
     pub reported: Option<ReportedAmount>,
 }

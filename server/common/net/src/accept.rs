@@ -1,8 +1,9 @@
 //! Accepts a bounded number of connections, before anything is known about the clients.
 //!
-//! A connection costs memory and a file descriptor from its first byte, and the HTTP/2 library waits forever for a client's
-//! connection preface. So the node closes a connection that does not send its preface in time, and one address cannot take all
-//! connections. The total stays below the process's limit of file descriptors, because the Raft log needs some too.
+//! A connection costs memory and a file descriptor from its first byte, and the HTTP/2 library waits forever
+//! for a client's connection preface. So the node closes a connection that does not send its preface in time,
+//! and one address cannot take all connections. The total stays below the process's limit of file
+//! descriptors, because the Raft log needs some too.
 
 mod connection;
 mod limiter;
@@ -26,11 +27,12 @@ use self::{
 };
 use crate::open_files;
 
-/// File descriptors that client connections may not use, because the Raft log, snapshots and connections to other nodes need
-/// them.
+/// File descriptors that client connections may not use, because the Raft log, snapshots and connections to
+/// other nodes need them.
 const FILES_RESERVED: u64 = 512;
 
-/// The pause after a failed accept, for example when file descriptors have run out. Retrying at once would waste CPU.
+/// The pause after a failed accept, for example when file descriptors have run out. Retrying at once would
+/// waste CPU.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Limits on a port's open connections. A connection beyond a limit is closed as soon as it is accepted.
@@ -38,13 +40,14 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Bounds {
     /// Maximum number of connections in total.
     pub connections: usize,
-    /// Maximum number of connections from one IP address. It is set high, though below the total, because many clients behind a
-    /// load balancer or a NAT share an address.
+    /// Maximum number of connections from one IP address. It is set high, though below the total, because
+    /// many clients behind a load balancer or a NAT share an address.
     pub per_address: usize,
 }
 
 impl Bounds {
-    /// Lowers the bounds to fit the process's file descriptor limit. First raises the soft limit to the hard limit.
+    /// Lowers the bounds to fit the process's file descriptor limit. First raises the soft limit to the hard
+    /// limit.
     pub fn capped_by_file_limit(self) -> Bounds {
         let connections_max = match open_files::raise_limit() {
             // Set the reserved descriptors aside, but leave at least half of a low limit for connections.
@@ -60,7 +63,8 @@ impl Bounds {
     }
 }
 
-/// Returns an endless stream of accepted sockets. `refused` counts the sockets that were closed for exceeding `bounds`.
+/// Returns an endless stream of accepted sockets. `refused` counts the sockets that were closed for exceeding
+/// `bounds`.
 pub fn incoming(listener: TcpListener, bounds: Bounds, refused: Counter) -> impl Stream<Item = Accepted> {
     let limiter = ConnectionLimiter::new(bounds);
     stream::unfold((listener, limiter, refused), |(listener, limiter, refused)| async move {

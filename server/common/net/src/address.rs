@@ -51,7 +51,8 @@ fn host_ip(host: &str) -> Result<Option<IpAddr>, BadAddress> {
         return v6.parse::<Ipv6Addr>().map(|ip| Some(ip.into())).map_err(|_| BadAddress::Malformed);
     }
     if let Ok(ip) = host.parse::<IpAddr>() {
-        // Reject an IPv6 address without brackets, because its last group could not be distinguished from the port.
+        // Reject an IPv6 address without brackets, because its last group could not be distinguished from the
+        // port.
         return if ip.is_ipv4() { Ok(Some(ip)) } else { Err(BadAddress::Malformed) };
     }
     if host.trim_end_matches('.').split('.').all(is_dns_label) {
@@ -61,8 +62,8 @@ fn host_ip(host: &str) -> Result<Option<IpAddr>, BadAddress> {
     }
 }
 
-/// Validates and normalizes a name that requests may carry in their `Host` header. It must have no port, because that header is
-/// compared without its port.
+/// Validates and normalizes a name that requests may carry in their `Host` header. It must have no port,
+/// because that header is compared without its port.
 pub fn allowed_host(host: &str) -> Result<String, String> {
     let host = host.trim().to_lowercase();
     // Append a dummy port, because `check` expects `host:port`.

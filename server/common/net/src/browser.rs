@@ -1,15 +1,16 @@
 //! Blocks requests from web pages of other sites.
 //!
-//! A user who can reach a node may open a hostile page, and a page can send requests to any address. This module blocks two
-//! attacks on a node that does not require tokens:
+//! A user who can reach a node may open a hostile page, and a page can send requests to any address. This
+//! module blocks two attacks on a node that does not require tokens:
 //!
 //! * A cross-site request that needs no CORS preflight. It carries the page's `Origin`.
-//! * DNS rebinding: the page's own host name starts to resolve to a node. The browser then treats the node as the page's server,
-//!   so the page can send any request and read the response. Both `Host` and `Origin` carry the page's host name.
+//! * DNS rebinding: the page's own host name starts to resolve to a node. The browser then treats the node as
+//!   the page's server, so the page can send any request and read the response. Both `Host` and `Origin`
+//!   carry the page's host name.
 //!
-//! Programs send no `Origin`. Browsers omit it only for GET and HEAD (Fetch standard, "append a request `Origin` header"), so
-//! without an `Origin` only these methods need a known `Host`. `Sec-Fetch-Site` would not help: browsers send it only over TLS
-//! and to localhost, and Node.js sends similar headers.
+//! Programs send no `Origin`. Browsers omit it only for GET and HEAD (Fetch standard, "append a request
+//! `Origin` header"), so without an `Origin` only these methods need a known `Host`. `Sec-Fetch-Site` would
+//! not help: browsers send it only over TLS and to localhost, and Node.js sends similar headers.
 
 use std::net::IpAddr;
 
@@ -27,8 +28,8 @@ pub fn host<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
     headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns an error message if the request may come from a web page of another site, or `None` if the request is allowed.
-/// `is_own` says whether a host name is configured as a name of this node.
+/// Returns an error message if the request may come from a web page of another site, or `None` if the request
+/// is allowed. `is_own` says whether a host name is configured as a name of this node.
 pub fn refusal(
     method: &Method,
     host: &str,
@@ -70,8 +71,8 @@ pub fn without_port(host: &str) -> &str {
     name.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Whether the host name is of a kind that an attacker cannot register: an IP address, a name without dots, or a name with a
-/// private suffix such as `.local`.
+/// Whether the host name is of a kind that an attacker cannot register: an IP address, a name without dots,
+/// or a name with a private suffix such as `.local`.
 fn is_private(name: &str) -> bool {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     name.parse::<IpAddr>().is_ok()

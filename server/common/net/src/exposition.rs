@@ -48,8 +48,8 @@ impl Exposition {
     }
 }
 
-/// Converts OpenMetrics to the Prometheus text format. Samples are unchanged. Counters get `_total` in their `HELP` and `TYPE`
-/// lines, and the `UNIT` and `EOF` lines are dropped.
+/// Converts OpenMetrics to the Prometheus text format. Samples are unchanged. Counters get `_total` in their
+/// `HELP` and `TYPE` lines, and the `UNIT` and `EOF` lines are dropped.
 fn to_prometheus_text(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     // A `HELP` line is held back until the `TYPE` line after it says whether the metric is a counter.

@@ -31,8 +31,8 @@ pub struct ForwardProxy {
 }
 
 impl ForwardProxy {
-    /// Returns the HTTP proxy for `origin`, from the first of the environment `variables` that is set. Returns `None` if no proxy
-    /// applies. As in Go, a loopback origin never uses a proxy.
+    /// Returns the HTTP proxy for `origin`, from the first of the environment `variables` that is set.
+    /// Returns `None` if no proxy applies. As in Go, a loopback origin never uses a proxy.
     pub fn to(origin: &Origin, variables: &[&'static str]) -> Result<Option<ForwardProxy>, String> {
         ForwardProxy::http_or_socks(origin, variables)?.map(ForwardProxy::require_http).transpose()
     }
@@ -59,7 +59,8 @@ impl ForwardProxy {
         if self.is_http() { Ok(self) } else { Err(unsupported(self.variable)) }
     }
 
-    /// Parses `setting`, the value of the environment variable `variable`. Returns `None` if `origin` bypasses the proxy.
+    /// Parses `setting`, the value of the environment variable `variable`. Returns `None` if `origin`
+    /// bypasses the proxy.
     fn from_setting(
         origin: &Origin,
         variable: &'static str,
@@ -140,14 +141,16 @@ async fn resolve_for_socks(origin: &Origin) -> Option<SocketAddr> {
     addresses.min_by_key(|address| address.is_ipv6())
 }
 
-/// Builds hyper's parser of proxy settings. It intercepts an `https` URL unless `proxy_url` is invalid or an exception applies.
+/// Builds hyper's parser of proxy settings. It intercepts an `https` URL unless `proxy_url` is invalid or an
+/// exception applies.
 fn https_matcher(proxy_url: &str, exceptions: &str) -> Matcher {
     Matcher::builder().https(proxy_url).no(exceptions).build()
 }
 
 /// Whether the `exceptions` from `NO_PROXY` include `target`.
 fn is_exempt(target: &Uri, exceptions: &str) -> bool {
-    // Use a placeholder for the proxy, so that an invalid setting is no error for a target that does not use it.
+    // Use a placeholder for the proxy, so that an invalid setting is no error for a target that does not use
+    // it.
     https_matcher("http://any", exceptions).intercept(target).is_none()
 }
 
@@ -160,7 +163,8 @@ fn normalize_proxy_url(url: &str) -> String {
     url.replacen("socks://", "socks5://", 1)
 }
 
-/// Rewrites `NO_PROXY` for hyper's matcher, which knows neither `*.domain` nor `host:port`, and applies `*` only to names.
+/// Rewrites `NO_PROXY` for hyper's matcher, which knows neither `*.domain` nor `host:port`, and applies `*`
+/// only to names.
 fn exceptions(no_proxy: &str, port: u16) -> String {
     let port = format!(":{port}");
     let no_proxy = no_proxy.to_ascii_lowercase();

@@ -3,8 +3,9 @@
 use http::{HeaderValue, Request, Version, header::CONTENT_TYPE};
 use tonic::Code;
 
-/// Whether the request is a gRPC call over HTTP/2. An HTTP/1 request is never treated as gRPC, whatever its content type. It
-/// comes from a web page, which must be blocked, or from a gRPC-Web client, which could not read a gRPC response.
+/// Whether the request is a gRPC call over HTTP/2. An HTTP/1 request is never treated as gRPC, whatever its
+/// content type. It comes from a web page, which must be blocked, or from a gRPC-Web client, which could not
+/// read a gRPC response.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let Some(suffix) = content_type.strip_prefix(b"application/grpc") else { return false };

@@ -2,8 +2,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// The first value of the header `name`, which must be in lower case. A message has few headers, so a linear search is faster
-/// than parsing and hashing the name.
+/// The first value of the header `name`, which must be in lower case. A message has few headers, so a linear
+/// search is faster than parsing and hashing the name.
 pub fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     let name = headers.keys().find(|key| key.as_str() == name)?;
     str::from_utf8(headers.get(name)?.as_bytes()).ok()
@@ -18,8 +18,8 @@ pub fn media_type(headers: &HeaderMap) -> &str {
 
 /// Removes hop-by-hop headers and `Tollgate-*` headers.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    // `Connection` lists further headers that are hop-by-hop. Skipping its usual value, `keep-alive`, saves an allocation, and
-    // `remove_all` removes that header anyway.
+    // `Connection` lists further headers that are hop-by-hop. Skipping its usual value, `keep-alive`, saves
+    // an allocation, and `remove_all` removes that header anyway.
     let lists = headers.get_all(header::CONNECTION).iter().filter(|value| *value != "keep-alive");
     for list in lists.cloned().collect::<Vec<_>>() {
         for name in String::from_utf8_lossy(list.as_bytes()).split(',') {
@@ -37,7 +37,8 @@ pub fn remove_all(headers: &mut HeaderMap, is_unwanted: impl Fn(&HeaderName) -> 
     }
 }
 
-/// Whether a header must not be forwarded, because it is Tollgate's own or describes one connection (RFC 9110, 7.6.1).
+/// Whether a header must not be forwarded, because it is Tollgate's own or describes one connection (RFC
+/// 9110, 7.6.1).
 pub fn is_hop_by_hop(name: &HeaderName) -> bool {
     let of_connection =
         matches!(name.as_str(), "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade");

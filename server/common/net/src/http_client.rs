@@ -1,6 +1,8 @@
-//! The client for Tollgate's own HTTP requests: alerts, callbacks, traces, and the commands' calls to a proxy.
+//! The client for Tollgate's own HTTP requests: alerts, callbacks, traces, and the commands' calls to a
+//! proxy.
 //!
-//! Calls to vendors do not use it. The proxy has its own pool for them, which connects in advance and refuses private addresses.
+//! Calls to vendors do not use it. The proxy has its own pool for them, which connects in advance and refuses
+//! private addresses.
 
 use std::{
     path::Path,
@@ -30,8 +32,8 @@ pub const USER_AGENT: &str = concat!("tollgate/", env!("CARGO_PKG_VERSION"));
 
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// The HTTP/2 flow-control windows. The connection's window equals 4,096 stream windows, so that unread responses do not block
-/// other streams.
+/// The HTTP/2 flow-control windows. The connection's window equals 4,096 stream windows, so that unread
+/// responses do not block other streams.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
@@ -43,7 +45,8 @@ pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 pub struct Timeouts {
     /// For resolving the name, connecting, the forward proxy's tunnel and the TLS handshake together.
     pub connect: Duration,
-    /// A connection is not reused after it has been idle for this long. With `None`, it is reused until the server closes it.
+    /// A connection is not reused after it has been idle for this long. With `None`, it is reused until the
+    /// server closes it.
     pub idle: Option<Duration>,
 }
 
@@ -64,7 +67,8 @@ pub struct HttpClient {
 }
 
 impl HttpClient {
-    /// A client that ignores `HTTPS_PROXY`. `authorities` is a PEM file that replaces the system's CA certificates.
+    /// A client that ignores `HTTPS_PROXY`. `authorities` is a PEM file that replaces the system's CA
+    /// certificates.
     ///
     /// # Errors
     ///
@@ -77,7 +81,8 @@ impl HttpClient {
         Ok(HttpClient::new(Dialer::new(timeouts.connect), &tls_connector(scheme, authorities)?, timeouts))
     }
 
-    /// A client for a webhook, which may be on the internet. With TLS, it uses the forward proxy in `HTTPS_PROXY`.
+    /// A client for a webhook, which may be on the internet. With TLS, it uses the forward proxy in
+    /// `HTTPS_PROXY`.
     ///
     /// # Errors
     ///
@@ -103,11 +108,13 @@ impl HttpClient {
         HttpClient { client, dialer, tls: tls.clone(), timeouts }
     }
 
-    /// A client with the same settings whose requests share one HTTP/2 connection. They fail if the server lacks HTTP/2.
+    /// A client with the same settings whose requests share one HTTP/2 connection. They fail if the server
+    /// lacks HTTP/2.
     #[must_use]
     pub fn with_http2(&self) -> HttpClient {
         let mut config = self.tls.config().as_ref().clone();
-        // Offer HTTP/1.1 too. Otherwise a server without HTTP/2 would fail the TLS handshake, and would appear to be down.
+        // Offer HTTP/1.1 too. Otherwise a server without HTTP/2 would fail the TLS handshake, and would
+        // appear to be down.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let https = HttpsConnector::from((self.dialer.clone(), config));
         let client = Client::builder(TokioExecutor::new())
@@ -151,7 +158,8 @@ type Stream = Socket<MaybeHttpsStream<TokioIo<TcpStream>>>;
 
 impl Connector {
     async fn connect(self, url: Uri) -> Result<Stream, BoxError> {
-        // Poll this timeout first. hyper's own connect timeout expires at the same moment, but its error is less helpful.
+        // Poll this timeout first. hyper's own connect timeout expires at the same moment, but its error is
+        // less helpful.
         tokio::select! {
             biased;
             () = sleep(self.timeout) => Err(format!("timed out after {} s", self.timeout.as_secs_f64()).into()),

@@ -1,8 +1,9 @@
 //! The network code that the node, the proxy and the commands share.
 //!
-//! * Serving: [`ports`] serves the connections that [`accept`] lets in, on [`threads`], with [`tls`]. [`browser`] keeps other
-//!   sites' web pages out, and [`signals`] tell the process to stop.
-//! * Calling: [`http_client`] makes all of Tollgate's own HTTP requests, and [`secret`] reads the credentials.
+//! * Serving: [`ports`] serves the connections that [`accept`] lets in, on [`threads`], with [`tls`].
+//!   [`browser`] keeps other sites' web pages out, and [`signals`] tell the process to stop.
+//! * Calling: [`http_client`] makes all of Tollgate's own HTTP requests, and [`secret`] reads the
+//!   credentials.
 //! * Observing: [`logging`], [`traces`], and the [`exposition`] of metrics.
 
 pub mod accept;

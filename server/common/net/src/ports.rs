@@ -38,9 +38,11 @@ pub struct Audience {
     pub name: &'static str,
     /// How many connections the port accepts.
     bounds: Bounds,
-    /// Whether new connections are served at once, or throttled so that a burst cannot starve existing connections.
+    /// Whether new connections are served at once, or throttled so that a burst cannot starve existing
+    /// connections.
     start: Start,
-    /// Whether to percent-encode characters such as `>` in request targets, which hyper would otherwise reject.
+    /// Whether to percent-encode characters such as `>` in request targets, which hyper would otherwise
+    /// reject.
     escapes_targets: bool,
 }
 
@@ -85,8 +87,8 @@ impl<S> Services for S where
 {
 }
 
-/// Accepts connections until `stop`, and serves each on the least busy of `threads`. Then waits until the open calls
-/// have ended. `refused` counts the connections that were closed because there were too many.
+/// Accepts connections until `stop`, and serves each on the least busy of `threads`. Then waits until the
+/// open calls have ended. `refused` counts the connections that were closed because there were too many.
 pub async fn serve(
     audience: Audience,
     listener: std::net::TcpListener,
@@ -107,8 +109,8 @@ pub async fn serve(
         let stop = stop.child_token();
         threads.spawn(
             audience.start,
-            // Box the connection's future. It is large, and each future that wraps it would otherwise reserve memory for another
-            // copy.
+            // Box the connection's future. It is large, and each future that wraps it would otherwise reserve
+            // memory for another copy.
             connections.track_future(Box::pin(async move {
                 match Connection::open(accepted, tls) {
                     Ok(connection) => protocol::serve(connection, audience, services, stop).await,

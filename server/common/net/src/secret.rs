@@ -1,5 +1,5 @@
-//! Loads secrets, such as vendor API keys, from a file, an environment variable or the proxy's store. The proxy reloads a file
-//! periodically, and never prints a secret.
+//! Loads secrets, such as vendor API keys, from a file, an environment variable or the proxy's store. The
+//! proxy reloads a file periodically, and never prints a secret.
 //!
 //! A tenant's credentials come either from a file with `{tenant}` in its path, or from
 //! *connecting* the tenant, which means handing its secrets to the running proxy.
@@ -32,7 +32,8 @@ pub enum SecretSource {
     Variable(String),
     /// A value that need not be secret, and stands in the configuration itself.
     Text(String),
-    /// A placeholder for a secret that is supplied when a tenant is connected. It has no value, so loading it fails.
+    /// A placeholder for a secret that is supplied when a tenant is connected. It has no value, so loading it
+    /// fails.
     Connected,
     /// A secret that was supplied when a tenant was connected: the name of its field, and its value.
     Given(String, Hidden),
@@ -56,7 +57,8 @@ impl Secret {
     /// Reads a secret. An error is a message for the operator.
     pub fn open(source: &SecretSource) -> Result<Secret, String> {
         match source {
-            // A file may hold a line such as `export API_KEY="abc"`, from which `text::secret` takes the value.
+            // A file may hold a line such as `export API_KEY="abc"`, from which `text::secret` takes the
+            // value.
             SecretSource::File(_) => Secret::open_as(source, |text| whole_line(text::secret(text))),
             _ => Secret::open_as(source, whole_line),
         }
@@ -72,8 +74,8 @@ impl Secret {
         self.current.lock().clone()
     }
 
-    /// Reads the secret again, and returns whether it has changed. Keeps the previous secret if the file is unreadable or
-    /// invalid, for example while it is being replaced.
+    /// Reads the secret again, and returns whether it has changed. Keeps the previous secret if the file is
+    /// unreadable or invalid, for example while it is being replaced.
     pub fn reload(&self) -> bool {
         match self.source.load(self.parse) {
             Ok(secret) => {
@@ -89,8 +91,8 @@ impl Secret {
 }
 
 impl SecretSource {
-    /// Reads a source from a TOML section. With the prefix `key_`, the section may have one of `key_file`, `key_env` and
-    /// `key_connected`.
+    /// Reads a source from a TOML section. With the prefix `key_`, the section may have one of `key_file`,
+    /// `key_env` and `key_connected`.
     pub fn read<'i>(
         reader: &mut Reader<'i>,
         section: &mut Section<'_, 'i>,
@@ -145,12 +147,14 @@ impl SecretSource {
         source.or(text.map(SecretSource::Text))
     }
 
-    /// Whether the value differs by tenant. Unlike `needs_secret_per_tenant`, this includes literal text that contains `{tenant}`.
+    /// Whether the value differs by tenant. Unlike `needs_secret_per_tenant`, this includes literal text that
+    /// contains `{tenant}`.
     pub fn varies_by_tenant(&self) -> bool {
         self.needs_secret_per_tenant() || matches!(self, SecretSource::Text(text) if text.contains(TENANT))
     }
 
-    /// Whether a secret must be provided separately for each tenant. A caller then cannot use an invented tenant name.
+    /// Whether a secret must be provided separately for each tenant. A caller then cannot use an invented
+    /// tenant name.
     pub fn needs_secret_per_tenant(&self) -> bool {
         *self == SecretSource::Connected
             || matches!(self, SecretSource::File(file) if file.to_string_lossy().contains(TENANT))
@@ -162,7 +166,8 @@ impl SecretSource {
         let path = file.to_string_lossy();
         let Some((before, after)) = path.split_once(TENANT) else { return Vec::new() };
 
-        // For `keys/crm-{tenant}.d/token`, list the entries of `keys/` that start with `crm-` and end with `.d`.
+        // For `keys/crm-{tenant}.d/token`, list the entries of `keys/` that start with `crm-` and end with
+        // `.d`.
         let (directory, name_prefix) = before.split_at(before.rfind('/').map_or(0, |slash| slash + 1));
         let name_suffix = after.split('/').next().unwrap_or_default();
         // An empty `directory` means the current directory. An absolute path replaces the dot.
@@ -187,8 +192,8 @@ impl SecretSource {
         tenants
     }
 
-    /// The source of one tenant's secret. A valid tenant has no `/` and does not begin with `.`, so it cannot leave the
-    /// directory.
+    /// The source of one tenant's secret. A valid tenant has no `/` and does not begin with `.`, so it cannot
+    /// leave the directory.
     pub fn of(&self, tenant: &str) -> SecretSource {
         match self {
             SecretSource::File(file) => {
@@ -199,7 +204,8 @@ impl SecretSource {
         }
     }
 
-    /// Whether the source is a file that certainly does not exist, or the secret of a tenant that is not connected.
+    /// Whether the source is a file that certainly does not exist, or the secret of a tenant that is not
+    /// connected.
     pub fn is_missing(&self) -> bool {
         *self == SecretSource::Connected
             || matches!(self, SecretSource::File(file) if file.try_exists().is_ok_and(|exists| !exists))
@@ -223,7 +229,8 @@ impl SecretSource {
             SecretSource::Given(_, secret) => secret.0.clone().into_bytes(),
         };
 
-        // Content that is too large or is not text counts as empty, so that the error of `parse` says what is expected.
+        // Content that is too large or is not text counts as empty, so that the error of `parse` says what is
+        // expected.
         let fits = bytes.len() as u64 <= BYTES_MAX;
         let text = match text::decode(bytes) {
             Ok(text) if fits => text,
@@ -276,7 +283,8 @@ fn is_variable_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-/// The UTF-8 names in a directory. A missing directory counts as empty, because it may be created with the first tenant.
+/// The UTF-8 names in a directory. A missing directory counts as empty, because it may be created with the
+/// first tenant.
 fn entry_names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

@@ -15,7 +15,8 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs the signal handlers. SIGTERM and SIGINT cancel `first` and then `second`. Each SIGHUP calls `on_hangup`.
+    /// Installs the signal handlers. SIGTERM and SIGINT cancel `first` and then `second`. Each SIGHUP calls
+    /// `on_hangup`.
     pub fn listen(on_hangup: impl Fn() + Send + 'static) -> io::Result<Signals> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;

@@ -1,7 +1,9 @@
-//! A socket wrapper that lets a client read the response even after the server has stopped reading the request.
+//! A socket wrapper that lets a client read the response even after the server has stopped reading the
+//! request.
 //!
-//! A server may reject an upload immediately and close the connection. hyper gives up at the first failed write, so the response
-//! would be lost. This wrapper reports such writes as successful, so that hyper goes on to read any response.
+//! A server may reject an upload immediately and close the connection. hyper gives up at the first failed
+//! write, so the response would be lost. This wrapper reports such writes as successful, so that hyper goes
+//! on to read any response.
 
 use std::{
     io::{self, ErrorKind, IoSlice},

@@ -1,11 +1,12 @@
 //! The threads that serve connections.
 //!
-//! A node divides its threads by kind of work. The thread that starts the node runs the Raft replica, the limiter and the links
-//! to other nodes. (The documentation calls it the *ordered thread*.) The threads here do everything for clients: TLS, HTTP,
-//! parsing, tokens, JSON and metrics pages. So no client can delay a heartbeat.
+//! A node divides its threads by kind of work. The thread that starts the node runs the Raft replica, the
+//! limiter and the links to other nodes. (The documentation calls it the *ordered thread*.) The threads here
+//! do everything for clients: TLS, HTTP, parsing, tokens, JSON and metrics pages. So no client can delay a
+//! heartbeat.
 //!
-//! Each thread has a single-threaded runtime and keeps its connections, so their tasks never move between threads. Calls and
-//! replies cross to and from the replica's thread in batches (the replica's `wake.rs`).
+//! Each thread has a single-threaded runtime and keeps its connections, so their tasks never move between
+//! threads. Calls and replies cross to and from the replica's thread in batches (the replica's `wake.rs`).
 
 use std::{
     io,
@@ -26,19 +27,20 @@ use tokio_util::sync::CancellationToken;
 /// Maximum number of connection threads that can be configured.
 pub const COUNT_MAX: usize = 256;
 
-/// Upper bound on the default number of connection threads. More would be idle, because the single thread that runs Raft and the
-/// limiter is then the bottleneck.
+/// Upper bound on the default number of connection threads. More would be idle, because the single thread
+/// that runs Raft and the limiter is then the bottleneck.
 const DEFAULT_COUNT_MAX: usize = 16;
 
-/// The most tasks that a node's thread runs in one *round*, that is, between two polls for I/O. This is tokio's default.
+/// The most tasks that a node's thread runs in one *round*, that is, between two polls for I/O. This is
+/// tokio's default.
 const TASKS_PER_ROUND_DEFAULT: u32 = 61;
 
-/// A thread starts at most `tasks_per_round / TASKS_PER_START` new connections in a round: 4 by default. This keeps a burst of
-/// new connections from starving the existing connections. See [`Start::Throttled`].
+/// A thread starts at most `tasks_per_round / TASKS_PER_START` new connections in a round: 4 by default. This
+/// keeps a burst of new connections from starving the existing connections. See [`Start::Throttled`].
 const TASKS_PER_START: u32 = 15;
 
-/// Returns the default number of connection threads: the cores available under the process's affinity and cgroup, less one for
-/// the thread that runs Raft and the limiter.
+/// Returns the default number of connection threads: the cores available under the process's affinity and
+/// cgroup, less one for the thread that runs Raft and the limiter.
 pub fn default_count() -> usize {
     thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).clamp(1, DEFAULT_COUNT_MAX))
 }
@@ -50,7 +52,8 @@ pub struct ThreadPool {
     running: Vec<JoinHandle<()>>,
 }
 
-/// The runtimes of one or more threads, each with the number of connections and streams that it serves. Cheap to clone.
+/// The runtimes of one or more threads, each with the number of connections and streams that it serves. Cheap
+/// to clone.
 #[derive(Clone)]
 pub struct Threads(Arc<[Arc<Thread>]>);
 
@@ -72,7 +75,8 @@ pub enum Start {
     Throttled,
 }
 
-/// Counts a task among the running tasks of its thread until it is dropped. New tasks go to the thread with the fewest.
+/// Counts a task among the running tasks of its thread until it is dropped. New tasks go to the thread with
+/// the fewest.
 struct LoadGuard(Arc<Thread>);
 
 impl ThreadPool {
@@ -107,8 +111,8 @@ impl ThreadPool {
 /// The main function of a connection thread.
 fn run_until_stopped(runtime: Runtime, stop: &CancellationToken) {
     runtime.block_on(stop.cancelled());
-    // Do not wait for blocking tasks. A metrics scrape may be waiting for the replica's thread, which is waiting for this thread
-    // to exit, so waiting could deadlock.
+    // Do not wait for blocking tasks. A metrics scrape may be waiting for the replica's thread, which is
+    // waiting for this thread to exit, so waiting could deadlock.
     runtime.shutdown_background();
 }
 
@@ -166,7 +170,8 @@ impl Thread {
 
     /// Waits until a new task may start.
     async fn wait_for_turn(&self) {
-        // Hold a semaphore permit while yielding to the runtime, so that only a few new tasks start in each round.
+        // Hold a semaphore permit while yielding to the runtime, so that only a few new tasks start in each
+        // round.
         let _turn = self.starts.acquire().await;
         yield_now().await;
     }

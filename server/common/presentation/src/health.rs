@@ -9,14 +9,16 @@ use crate::text::duration::human;
 /// The health of a node without a problem.
 pub const HEALTHY: &str = "ok";
 
-/// The health of a node that has not reported its clock and disk yet, or whose leader runs a version too old to pass them on.
+/// The health of a node that has not reported its clock and disk yet, or whose leader runs a version too old
+/// to pass them on.
 pub const UNKNOWN: &str = "unknown";
 
 /// What a full disk means for every resource.
 pub const STORAGE_FULL: &str = "Nothing is granted, because the leader has less room on its disk than its reserve, and no node \
                                 with room has taken over. Free some space, or lower `storage.disk_reserve`.";
 
-/// A node's clock is reported as wrong if it is this far from the nodes' median. Calendar windows tolerate 1 s by default.
+/// A node's clock is reported as wrong if it is this far from the nodes' median. Calendar windows tolerate 1
+/// s by default.
 const CLOCK_OFFSET_MAX: Duration = Duration::from_millis(500);
 
 /// A few words, such as `ok`, `unreachable` or `disk low, clock 3s ahead`.

@@ -1,5 +1,5 @@
-//! Turns a cluster's responses into sentences, table rows and JSON. The command line, the `/v1` routes and the dashboard all use
-//! this crate, so they show the same figures and words.
+//! Turns a cluster's responses into sentences, table rows and JSON. The command line, the `/v1` routes and
+//! the dashboard all use this crate, so they show the same figures and words.
 //!
 //! The head of the crate `tollgate-model` defines the terms, such as key, budget and template.
 

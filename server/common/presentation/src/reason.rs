@@ -1,5 +1,5 @@
-//! The proxy's error and health codes, such as `VENDOR_TIMEOUT`. Each code maps to the alert that it raises, and to an
-//! explanation for the operator.
+//! The proxy's error and health codes, such as `VENDOR_TIMEOUT`. Each code maps to the alert that it raises,
+//! and to an explanation for the operator.
 
 /// Defines `Reason`, and its conversions to and from codes, from a list of `Variant = "CODE"`.
 macro_rules! reasons {

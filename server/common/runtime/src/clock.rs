@@ -21,7 +21,8 @@ use tollgate_model::{NANOS_PER_SECOND, Nanos, WallTime};
 pub struct ClockReading {
     /// Monotonic time since this process first read the clock. Jumps of the wall clock do not affect it.
     pub monotonic: Nanos,
-    /// Like `monotonic`, but including the time for which the machine has slept. Cluster time follows this clock.
+    /// Like `monotonic`, but including the time for which the machine has slept. Cluster time follows this
+    /// clock.
     pub boot: Nanos,
     /// The system's wall clock, which may jump.
     pub wall: WallTime,
@@ -38,8 +39,8 @@ pub fn monotonic() -> Nanos {
     Nanos(u64::try_from(START.elapsed().as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// Like [`monotonic`], but including the time for which the machine has slept. The two clocks start at different
-/// moments, so never compare their readings.
+/// Like [`monotonic`], but including the time for which the machine has slept. The two clocks start at
+/// different moments, so never compare their readings.
 pub fn boot() -> Nanos {
     static START: LazyLock<boot_time::Instant> = LazyLock::new(boot_time::Instant::now);
     Nanos(u64::try_from(START.elapsed().as_nanos()).unwrap_or(u64::MAX))
@@ -61,8 +62,8 @@ pub async fn sleep_until(moment: Nanos) {
     tokio::time::sleep(Duration::from_nanos(moment.saturating_sub(monotonic()).0)).await;
 }
 
-/// An instant on a clock that keeps running while the machine sleeps. It is tokio's clock plus the time slept, so
-/// tests can pause it.
+/// An instant on a clock that keeps running while the machine sleeps. It is tokio's clock plus the time
+/// slept, so tests can pause it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootInstant(tokio::time::Instant);
 
@@ -151,7 +152,8 @@ impl Deadline {
         tokio::time::sleep_until(self.0)
     }
 
-    /// Runs `future` and returns its output. If the deadline passes first, drops the future and returns `None`.
+    /// Runs `future` and returns its output. If the deadline passes first, drops the future and returns
+    /// `None`.
     pub async fn bound<F: Future>(self, future: F) -> Option<F::Output> {
         tokio::time::timeout_at(self.0, future).await.ok()
     }

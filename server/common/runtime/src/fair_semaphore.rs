@@ -1,8 +1,10 @@
-//! A semaphore that shares a number of places fairly among access tokens, such as the places in the leader's queue of calls.
+//! A semaphore that shares a number of places fairly among access tokens, such as the places in the leader's
+//! queue of calls.
 //!
-//! A token gets another place only while it holds fewer places than are free. So a single token can hold half of the places, each
-//! of two tokens a third, and a new token finds a free place however many calls the others make (Choudhury and Hahne, "Dynamic
-//! Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
+//! A token gets another place only while it holds fewer places than are free. So a single token can hold half
+//! of the places, each of two tokens a third, and a new token finds a free place however many calls the
+//! others make (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches",
+//! 1998).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -35,8 +37,8 @@ impl FairSemaphore {
         Arc::new(FairSemaphore { count, taken: Mutex::default() })
     }
 
-    /// Acquires one place in the semaphore for `token`. For fairness, returns `None` unless the token holds fewer places than are
-    /// still free.
+    /// Acquires one place in the semaphore for `token`. For fairness, returns `None` unless the token holds
+    /// fewer places than are still free.
     pub fn take(self: &Arc<FairSemaphore>, token: TokenId) -> Option<FairPlace> {
         let mut taken = self.taken.lock();
         let free = self.count - taken.all;
@@ -51,8 +53,8 @@ impl FairSemaphore {
 
     /// Acquires one place in the semaphore for each call in a batch, given the calls' tokens.
     ///
-    /// Each token gets places for all of its calls or for none, because a partly rejected batch costs the node as much work as an
-    /// accepted batch.
+    /// Each token gets places for all of its calls or for none, because a partly rejected batch costs the
+    /// node as much work as an accepted batch.
     pub fn take_all(
         self: &Arc<FairSemaphore>,
         calls: impl Iterator<Item = TokenId>,

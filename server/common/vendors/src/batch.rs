@@ -1,4 +1,5 @@
-//! A batch is one HTTP call that carries several requests. The vendor counts and refuses each part separately.
+//! A batch is one HTTP call that carries several requests. The vendor counts and refuses each part
+//! separately.
 
 use http::{Method, Uri};
 use serde_json::Value;
@@ -13,7 +14,8 @@ use crate::{
 pub struct BatchFormat {
     /// The position of the list of requests. Each request has `method`, `url` and optionally `id`.
     pub requests_at: Option<Pointer>,
-    /// The position of the list of responses. Each response has a status and a body, and optionally `id` and `headers`.
+    /// The position of the list of responses. Each response has a status and a body, and optionally `id` and
+    /// `headers`.
     pub responses_at: Option<Pointer>,
     /// The name of the field that holds a response's status.
     pub status: String,
@@ -88,8 +90,8 @@ impl BatchFormat {
         })
     }
 
-    /// The path that a part would have outside a batch. `url` has no query. It is absolute, begins with the base path, or is
-    /// relative to the base path.
+    /// The path that a part would have outside a batch. `url` has no query. It is absolute, begins with the
+    /// base path, or is relative to the base path.
     fn full_path(&self, url: &str) -> String {
         if let Ok(absolute) = url.parse::<Uri>()
             && absolute.scheme().is_some()
@@ -106,8 +108,8 @@ impl BatchFormat {
         self.responses_at.is_some()
     }
 
-    /// Builds a collector that reduces each response of a JSON batch to an *excerpt*: its id, headers and status, and the
-    /// `fields` of its body. `None` if this format is not JSON.
+    /// Builds a collector that reduces each response of a JSON batch to an *excerpt*: its id, headers and
+    /// status, and the `fields` of its body. `None` if this format is not JSON.
     pub(crate) fn excerpts(&self, fields: &[Pointer]) -> Option<Excerpts> {
         let root = Pointer::default();
         let mut kept = vec![root.child("id"), root.child("headers"), root.child(&self.status)];
@@ -119,7 +121,8 @@ impl BatchFormat {
         Some(Excerpts::new(each_response, kept, count_nothing))
     }
 
-    /// Converts an excerpt from [`excerpts`](Self::excerpts) into a response. `None` if it has no valid status.
+    /// Converts an excerpt from [`excerpts`](Self::excerpts) into a response. `None` if it has no valid
+    /// status.
     pub(crate) fn response(&self, excerpt: Value) -> Option<PartResponse> {
         let headers = excerpt["headers"].as_object().into_iter().flatten();
         Some(PartResponse {

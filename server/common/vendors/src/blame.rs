@@ -17,7 +17,8 @@ pub enum Blame {
     Credit,
     /// The vendor has failed, although the response looks like one of the above.
     Vendor,
-    /// A limit was exceeded. Only error rules use this cause. A [`Report`](crate::Report) sets `limited` instead.
+    /// A limit was exceeded. Only error rules use this cause. A [`Report`](crate::Report) sets `limited`
+    /// instead.
     Limit,
 }
 
@@ -37,7 +38,8 @@ impl fmt::Display for Blame {
     }
 }
 
-/// An error response whose status does not show its cause. A response matches if it meets all conditions that are given.
+/// An error response whose status does not show its cause. A response matches if it meets all conditions that
+/// are given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorPattern {
     /// The HTTP status. `None`: any from 400 on.

@@ -39,8 +39,8 @@ pub fn cost(text: &str) -> Result<u64, Problem> {
     Ok((count(whole)? + u64::from(has_fraction)).min(COUNT_MAX))
 }
 
-/// Parses `used/limit`, and returns the remaining amount and the limit. Some vendors let `used` exceed the limit, in which case
-/// the remaining amount is 0.
+/// Parses `used/limit`, and returns the remaining amount and the limit. Some vendors let `used` exceed the
+/// limit, in which case the remaining amount is 0.
 pub fn used_of_limit(text: &str) -> Result<(u64, u64), Problem> {
     let (used, limit) = text.split_once('/').ok_or(Problem::Malformed("used/limit, such as 10018/100000"))?;
     let used = count(used.trim())?;

@@ -15,7 +15,8 @@ pub enum Placement {
     Header {
         /// The header's name.
         name: HeaderName,
-        /// The word before the secret. In `Authorization`, the default is `Bearer`, and an empty scheme sends the secret alone.
+        /// The word before the secret. In `Authorization`, the default is `Bearer`, and an empty scheme sends
+        /// the secret alone.
         scheme: Option<String>,
     },
     /// The query parameter with this name.
@@ -39,7 +40,8 @@ impl Placement {
     /// `Authorization: Bearer SECRET`.
     pub const BEARER: Placement = Placement::Header { name: http::header::AUTHORIZATION, scheme: None };
 
-    /// Reads the keys `header`, `scheme`, `query` and `basic`. Returns `None` if the section has none of them.
+    /// Reads the keys `header`, `scheme`, `query` and `basic`. Returns `None` if the section has none of
+    /// them.
     pub fn read<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<Placement> {
         let header: Option<HeaderName> = reader.text(section, "header");
         let scheme: Option<String> = reader.text(section, "scheme");

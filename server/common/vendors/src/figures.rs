@@ -1,8 +1,9 @@
-//! Applies one rule of a vendor's profile to a response, and adds the figures that it finds to a [`Report`]. A *figure* is a
-//! number or time that the vendor states, such as the remaining calls of a limit.
+//! Applies one rule of a vendor's profile to a response, and adds the figures that it finds to a [`Report`].
+//! A *figure* is a number or time that the vendor states, such as the remaining calls of a limit.
 //!
-//! A [`HeaderRule`] or a [`FieldRule`] finds the text, such as `99` in `total=100; remaining=99`. The rule's [`FigureMeaning`]
-//! parses that text and records the figure. An invalid value is only listed in [`Report::ignored`].
+//! A [`HeaderRule`] or a [`FieldRule`] finds the text, such as `99` in `total=100; remaining=99`. The rule's
+//! [`FigureMeaning`] parses that text and records the figure. An invalid value is only listed in
+//! [`Report::ignored`].
 
 use std::iter;
 
@@ -41,8 +42,8 @@ impl HeaderRule {
             return self.read_item(text, key, received_at, report);
         }
         match self.read_parts(iter::once(text), received_at, report) {
-            // Proxies may join repeated headers with commas. Split only after the whole value fails, because some dates have a
-            // comma.
+            // Proxies may join repeated headers with commas. Split only after the whole value fails, because
+            // some dates have a comma.
             Err(Problem::Malformed(_)) if text.contains(',') => {
                 self.read_parts(text.split(','), received_at, report)
             }
@@ -111,7 +112,8 @@ impl FieldRule {
 }
 
 impl FigureMeaning {
-    /// The text of a figure in JSON. JSON does not distinguish integers from other numbers, so a count is rounded down.
+    /// The text of a figure in JSON. JSON does not distinguish integers from other numbers, so a count is
+    /// rounded down.
     fn text_of(&self, value: &Value) -> Option<String> {
         let mut text = json::text(value)?;
         if value.is_number() && matches!(self, FigureMeaning::Limit(_) | FigureMeaning::Remaining(_)) {

@@ -1,18 +1,20 @@
 //! Reads what a vendor's response says about its rate limits.
 //!
-//! Every vendor states its limits differently. Usage may be a remaining count or `api-usage=10018/100000`. A reset may be seconds
-//! from now, seconds or milliseconds since 1970, `6m0s` or a date. A refusal may be a 429, or a 403 with a code in the body. A
-//! [`Profile`] is data that describes the format of one vendor. [`Profile::read`] turns a raw [`VendorResponse`] into a
-//! [`Report`] in the terms of the limiter: which limits are exhausted, for how long, and how much of the other limits remains. So
-//! clients in any language only forward the headers, and need not interpret them.
+//! Every vendor states its limits differently. Usage may be a remaining count or `api-usage=10018/100000`. A
+//! reset may be seconds from now, seconds or milliseconds since 1970, `6m0s` or a date. A refusal may be a
+//! 429, or a 403 with a code in the body. A [`Profile`] is data that describes the format of one vendor.
+//! [`Profile::read`] turns a raw [`VendorResponse`] into a [`Report`] in the terms of the limiter: which
+//! limits are exhausted, for how long, and how much of the other limits remains. So clients in any language
+//! only forward the headers, and need not interpret them.
 //!
-//! **Invariant:** a report depends only on the response and its arrival time. Parsing reads no clock, and no input makes it
-//! panic.
+//! **Invariant:** a report depends only on the response and its arrival time. Parsing reads no clock, and no
+//! input makes it panic.
 //!
-//! **Invariant:** if a response has several values for one limit, the strictest applies. Invalid values are listed in
-//! [`Report::ignored`], and their meaning is never guessed. For example, a time must have the expected format. A delay
-//! of 41 s that is read as a timestamp lies in 1970, so the limit seems free. A timestamp that is read as a delay stops all calls
-//! for 55 years. This crate rejects both as [`implausible`](Problem::Implausible).
+//! **Invariant:** if a response has several values for one limit, the strictest applies. Invalid values are
+//! listed in [`Report::ignored`], and their meaning is never guessed. For example, a time must have the
+//! expected format. A delay of 41 s that is read as a timestamp lies in 1970, so the limit seems free. A
+//! timestamp that is read as a delay stops all calls for 55 years. This crate rejects both as
+//! [`implausible`](Problem::Implausible).
 //!
 //! A *preset* describes one vendor. Its *plans* are the vendor's tiers or products, each with its limits. Its
 //! *profile* has the rules for reading responses, and its *routes* give each proxied call its operation,
@@ -46,11 +48,11 @@
 //! # }
 //! ```
 //!
-//! Read in this order: `profile.rs` (the description of a vendor's format), `report.rs` (the result), `read.rs` (how a
-//! profile produces a report), `scope.rs` (which calls a refusal concerns), `blame.rs` (who caused another error), then the
-//! formats of single values: `count.rs`, `time.rs`, `items.rs`. [`body`] reads bodies of any size while they stream, for
-//! [`batch`]es and for the [`usage`] of LLMs. [`verdict`] combines all this with the call's route, and says what happened to the
-//! call.
+//! Read in this order: `profile.rs` (the description of a vendor's format), `report.rs` (the result),
+//! `read.rs` (how a profile produces a report), `scope.rs` (which calls a refusal concerns), `blame.rs` (who
+//! caused another error), then the formats of single values: `count.rs`, `time.rs`, `items.rs`. [`body`]
+//! reads bodies of any size while they stream, for [`batch`]es and for the [`usage`] of LLMs. [`verdict`]
+//! combines all this with the call's route, and says what happened to the call.
 
 // `clippy.toml` bans the float types by name; this catches floats whose type is inferred.
 #![deny(clippy::float_arithmetic)]

@@ -14,8 +14,8 @@ use tollgate_model::{CallLabel, Dimension, LimitName};
 
 use crate::{ErrorPattern, Pointer, TimeFormat, standard};
 
-/// How the responses of one vendor state its limits. Every profile also reads `Retry-After` in any [`TimeFormat`], and `Date` and
-/// `Age`, because times are relative to the vendor's clock.
+/// How the responses of one vendor state its limits. Every profile also reads `Retry-After` in any
+/// [`TimeFormat`], and `Date` and `Age`, because times are relative to the vendor's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
     /// The rules for response headers. Several rules may read the same header.
@@ -26,18 +26,19 @@ pub struct Profile {
     pub reads_standard_headers: bool,
     /// The patterns of responses that mean that a limit was exceeded. All matching patterns apply.
     pub refusal_patterns: Vec<RefusalPattern>,
-    /// The rules that give the cause of an error. A matching rule overrides `refusal_patterns`, unless its cause is
-    /// [`Limit`](crate::Blame::Limit).
+    /// The rules that give the cause of an error. A matching rule overrides `refusal_patterns`, unless its
+    /// cause is [`Limit`](crate::Blame::Limit).
     pub errors: Vec<ErrorPattern>,
-    /// A response with a status below 300 and one of these codes is neither a refusal nor an error, whatever else it contains.
+    /// A response with a status below 300 and one of these codes is neither a refusal nor an error, whatever
+    /// else it contains.
     pub success_codes: Vec<String>,
     /// The vendor limits each model separately, and its figures describe the model that was called.
     pub is_per_model: bool,
-    /// The limits that refill steadily. The reset of such a limit is the time at which it is full again, and the next call can be
-    /// sent much earlier.
+    /// The limits that refill steadily. The reset of such a limit is the time at which it is full again, and
+    /// the next call can be sent much earlier.
     pub buckets: BTreeSet<LimitName>,
-    /// The labels (operation, consumer, subject) by which each limit selects the calls that it counts. Empty for a limit that
-    /// counts all calls made with a credential.
+    /// The labels (operation, consumer, subject) by which each limit selects the calls that it counts. Empty
+    /// for a limit that counts all calls made with a credential.
     pub call_labels: BTreeMap<LimitName, Vec<CallLabel>>,
 }
 
@@ -46,12 +47,13 @@ pub struct Profile {
 pub struct HeaderRule {
     /// The header.
     pub name: HeaderName,
-    /// The key of the item to read from a list such as `total=100; remaining=99; resets=41`, in any letter case. If the header's
-    /// value is JSON, this is a key or a pointer. `None`: read the whole value.
+    /// The key of the item to read from a list such as `total=100; remaining=99; resets=41`, in any letter
+    /// case. If the header's value is JSON, this is a key or a pointer. `None`: read the whole value.
     pub item: Option<String>,
     /// A value with which the vendor says that it has no figure.
     pub unknown: Option<String>,
-    /// The rule applies only if another header has this value: some vendors report different limits in the same headers.
+    /// The rule applies only if another header has this value: some vendors report different limits in the
+    /// same headers.
     pub only_if: Option<Condition>,
     /// What the value means.
     pub meaning: FigureMeaning,
@@ -98,7 +100,8 @@ pub struct Condition {
     pub value: Option<String>,
 }
 
-/// A pattern of responses that mean that a limit was exceeded. A response matches if it meets all conditions that are given.
+/// A pattern of responses that mean that a limit was exceeded. A response matches if it meets all conditions
+/// that are given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusalPattern {
     /// The HTTP status.
@@ -113,16 +116,18 @@ pub struct RefusalPattern {
     pub header: Option<Condition>,
     /// Which limit was exceeded. `None`: the vendor does not say.
     pub limit: Option<LimitName>,
-    /// The limit that is taken to be exceeded if the response names none. It only affects calls that this limit counts.
+    /// The limit that is taken to be exceeded if the response names none. It only affects calls that this
+    /// limit counts.
     pub presumed_limit: Option<LimitName>,
-    /// The words that precede the retry time in an error message. The time may have any [`TimeFormat`] without spaces.
+    /// The words that precede the retry time in an error message. The time may have any [`TimeFormat`]
+    /// without spaces.
     pub time_follows: Option<String>,
     /// The minimum wait, according to the vendor's documentation.
     pub wait: Option<Duration>,
     /// How long to wait if the response does not say.
     pub default_wait: Option<Duration>,
-    /// The refusal applies to calls that share their key and these labels with the refused call. `None`: the resource's limits
-    /// decide the scope.
+    /// The refusal applies to calls that share their key and these labels with the refused call. `None`: the
+    /// resource's limits decide the scope.
     pub scope: Option<Vec<CallLabel>>,
     /// The vendor has done no work, even if the status is that of a server error.
     pub is_not_performed: bool,
@@ -135,13 +140,14 @@ pub struct VendorResponse<'a> {
     pub status: u16,
     /// Names and values of the headers, in any case and order, possibly repeated.
     pub headers: &'a [(&'a str, &'a [u8])],
-    /// The error codes and messages from the body, such as `REQUEST_LIMIT_EXCEEDED`. Empty strings are ignored.
+    /// The error codes and messages from the body, such as `REQUEST_LIMIT_EXCEEDED`. Empty strings are
+    /// ignored.
     pub codes: &'a [&'a str],
 }
 
 impl Profile {
-    /// The rules of HTTP itself, for vendors without a preset: 429 means that a limit was exceeded, errors may have a
-    /// `Retry-After`, and standard headers may say that a quota is spent.
+    /// The rules of HTTP itself, for vendors without a preset: 429 means that a limit was exceeded, errors
+    /// may have a `Retry-After`, and standard headers may say that a quota is spent.
     pub fn standard() -> &'static Profile {
         static STANDARD: LazyLock<Profile> = LazyLock::new(|| Profile {
             refusal_patterns: vec![RefusalPattern::status(429)],
@@ -170,7 +176,8 @@ impl Profile {
         self.headers.iter().map(|rule| &rule.name).chain(conditions.map(|condition| &condition.header))
     }
 
-    /// Whether the vendor may hide a refusal or an error in a response with this seemingly successful status, such as 200.
+    /// Whether the vendor may hide a refusal or an error in a response with this seemingly successful status,
+    /// such as 200.
     pub fn has_errors_with(&self, status: u16) -> bool {
         self.refusal_patterns.iter().any(|refusal| refusal.status == status)
             || self.errors.iter().any(|error| error.status == Some(status))

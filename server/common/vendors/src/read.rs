@@ -1,11 +1,13 @@
 //! Turns a vendor's response into a [`Report`], in three steps:
 //!
 //! 1. Decide from the status, error codes and headers whether the response is a refusal or a known error.
-//! 2. Read the counts and times in the headers and the body (`figures.rs`), and mark the limits that have nothing left.
+//! 2. Read the counts and times in the headers and the body (`figures.rs`), and mark the limits that have
+//!    nothing left.
 //! 3. For a refusal, decide which calls must wait, and for how long.
 //!
-//! A [`Profile`] describes one vendor's responses. Its *refusal patterns* recognise that a limit was exceeded. Its *error rules*
-//! give the cause of an error, the [`Blame`]. Its `buckets` are the limits that refill steadily; the other limits are windows.
+//! A [`Profile`] describes one vendor's responses. Its *refusal patterns* recognise that a limit was
+//! exceeded. Its *error rules* give the cause of an error, the [`Blame`]. Its `buckets` are the limits that
+//! refill steadily; the other limits are windows.
 
 use std::{iter, time::Duration};
 
@@ -23,24 +25,26 @@ use crate::{
     time::{answered_at, time_left},
 };
 
-/// The lowest error status. In other responses, `Retry-After` is not about limits. In a 202, for example, it says when the result
-/// will be ready.
+/// The lowest error status. In other responses, `Retry-After` is not about limits. In a 202, for example, it
+/// says when the result will be ready.
 const ERROR_STATUS_MIN: u16 = 400;
 
 /// Most vendors state resets in whole seconds, so a reset that is due "now" may still be this far away.
 const RESET_RESOLUTION: Duration = Duration::from_secs(1);
 
 impl Profile {
-    /// Reads a response that arrived at `received_at`. Dates in the response are compared with its `Date` header, because the
-    /// clocks may differ by minutes. Without that header, they are compared with `received_at`.
+    /// Reads a response that arrived at `received_at`. Dates in the response are compared with its `Date`
+    /// header, because the clocks may differ by minutes. Without that header, they are compared with
+    /// `received_at`.
     pub fn read(&self, response: &VendorResponse<'_>, received_at: Timestamp) -> Report {
         let no_body = None;
         let no_rule = None;
         self.build_report(response, no_body, no_rule, received_at)
     }
 
-    /// Like [`read`](Profile::read), but also reads the figures in the body. Errors that the profile does not explain are blamed
-    /// by the rules of HTTP and SOAP. `rule` is a pattern that is already known to match; it replaces the profile's own.
+    /// Like [`read`](Profile::read), but also reads the figures in the body. Errors that the profile does not
+    /// explain are blamed by the rules of HTTP and SOAP. `rule` is a pattern that is already known to match;
+    /// it replaces the profile's own.
     pub fn read_with_body(
         &self,
         response: &VendorResponse<'_>,
@@ -62,7 +66,8 @@ impl Profile {
         report
     }
 
-    /// Performs the three steps. `rule` is already known to match, and takes precedence over the profile's own error rules.
+    /// Performs the three steps. `rule` is already known to match, and takes precedence over the profile's
+    /// own error rules.
     fn build_report(
         &self,
         response: &VendorResponse<'_>,
@@ -74,7 +79,8 @@ impl Profile {
         let age = response.values(&AGE).next();
         let vendor_time = answered_at(date, age).unwrap_or(received_at);
 
-        // A success code overrides the profile's error rules, and an error rule overrides the refusal patterns.
+        // A success code overrides the profile's error rules, and an error rule overrides the refusal
+        // patterns.
         let is_success =
             response.status < 300 && self.success_codes.iter().any(|code| response.has_code(code));
         let rule = if is_success { rule } else { rule.or_else(|| self.error_rule(response)) };
@@ -135,7 +141,8 @@ impl Profile {
         }
     }
 
-    /// Adds each limit with 0 remaining to `report.exhausted`, and clears the remaining amount of windows that have ended.
+    /// Adds each limit with 0 remaining to `report.exhausted`, and clears the remaining amount of windows
+    /// that have ended.
     fn mark_exhausted(&self, report: &mut Report) {
         for (limit, figures) in &mut report.figures_by_limit {
             if figures.remaining == Some(0) {
@@ -148,7 +155,8 @@ impl Profile {
         }
     }
 
-    /// Decides which calls a refusal concerns, and how long they must wait. `patterns` have matched the response.
+    /// Decides which calls a refusal concerns, and how long they must wait. `patterns` have matched the
+    /// response.
     fn read_refusal(
         &self,
         mut patterns: Vec<&RefusalPattern>,
@@ -156,7 +164,8 @@ impl Profile {
         vendor_time: Timestamp,
         report: &mut Report,
     ) {
-        // Set aside the patterns that the response's own figures contradict, so that their limits are not marked as exhausted.
+        // Set aside the patterns that the response's own figures contradict, so that their limits are not
+        // marked as exhausted.
         let contradicted: Vec<_> =
             patterns.extract_if(.., |pattern| pattern.is_contradicted(report)).collect();
         report.exhausted.extend(patterns.iter().filter_map(|pattern| pattern.limit.clone()));
@@ -164,7 +173,8 @@ impl Profile {
         if report.exhausted.is_empty()
             && let Some(pattern) = contradicted.last()
         {
-            // The limit that this pattern names still has room, so the refusal is probably about this endpoint alone.
+            // The limit that this pattern names still has room, so the refusal is probably about this
+            // endpoint alone.
             pattern.narrow_to_endpoint(report);
         }
 
@@ -174,7 +184,8 @@ impl Profile {
         report.retry_after = self.wait_after_refusal(&patterns, report);
     }
 
-    /// The stated wait, or else the time until the reset, or else the patterns' default. Never below the patterns' minimum.
+    /// The stated wait, or else the time until the reset, or else the patterns' default. Never below the
+    /// patterns' minimum.
     fn wait_after_refusal(&self, patterns: &[&RefusalPattern], report: &Report) -> Option<Duration> {
         let stated_wait = report.retry_after.filter(|wait| !wait.is_zero());
         let default_wait = patterns.iter().filter_map(|pattern| pattern.default_wait).max();
@@ -184,7 +195,8 @@ impl Profile {
         wait.max(minimum_wait)
     }
 
-    /// The time until the last exhausted window resets, or else the reset that the vendor has stated without naming a limit.
+    /// The time until the last exhausted window resets, or else the reset that the vendor has stated without
+    /// naming a limit.
     fn time_until_reset(&self, report: &Report) -> Option<Duration> {
         // Leave out buckets, which have room again long before their reset.
         let windows = report.exhausted.iter().filter(|limit| !self.buckets.contains(*limit));
@@ -194,20 +206,22 @@ impl Profile {
     }
 }
 
-/// Adds the quota that standard headers, such as `RateLimit`, report as spent. For a refusal, only its reset is added.
+/// Adds the quota that standard headers, such as `RateLimit`, report as spent. For a refusal, only its reset
+/// is added.
 fn read_spent_quota(response: &VendorResponse<'_>, vendor_time: Timestamp, report: &mut Report) {
     let Some(spent) = standard::spent(response, vendor_time) else { return };
     if report.limited {
         report.resets_in = Some(spent.resets_in);
     } else if spent.resets_in > RESET_RESOLUTION {
-        // Report a spent quota only if it resets in over a second. Vendors round the time up to whole seconds, so waiting
-        // for a one-second reset would lose up to half of the rate.
+        // Report a spent quota only if it resets in over a second. Vendors round the time up to whole
+        // seconds, so waiting for a one-second reset would lose up to half of the rate.
         report.spent = Some(spent);
     }
 }
 
 impl RefusalPattern {
-    /// Reads the time to retry from a message: the word after `time_follows`, such as `20s` in "Please try again in 20s."
+    /// Reads the time to retry from a message: the word after `time_follows`, such as `20s` in "Please try
+    /// again in 20s."
     fn read_time(&self, response: &VendorResponse<'_>, vendor_time: Timestamp, report: &mut Report) {
         let Some(words) = self.time_follows.as_deref() else { return };
         let times = response.codes().filter_map(|message| {

@@ -23,17 +23,21 @@ const IGNORED_VALUE_MAX: usize = 100;
 pub struct Report {
     /// The vendor refused the call because of a limit.
     pub limited: bool,
-    /// The limits that the refusal names, and the limits with 0 remaining. If a refusal applies to all calls, limits that count
-    /// only some calls are left out.
+    /// The limits that the refusal names, and the limits with 0 remaining. If a refusal applies to all calls,
+    /// limits that count only some calls are left out.
     pub exhausted: BTreeSet<LimitName>,
-    /// The limit that is taken to be exhausted if it counts the refused call. Only for a refusal that names no limit.
+    /// The limit that is taken to be exhausted if it counts the refused call. Only for a refusal that names
+    /// no limit.
     pub presumed_limit: Option<LimitName>,
-    /// How long to pause, counted from the arrival of the response. For an error or a refusal, this is its `Retry-After`. A
-    /// refusal without one waits until the last exhausted window resets, or else for the documented time. At most [`WAIT_MAX`].
+    /// How long to pause, counted from the arrival of the response. For an error or a refusal, this is its
+    /// `Retry-After`. A refusal without one waits until the last exhausted window resets, or else for the
+    /// documented time. At most [`WAIT_MAX`].
     pub retry_after: Option<Duration>,
-    /// A refusal applies to calls that share their key and these labels with the refused call. `None`: the response does not say.
+    /// A refusal applies to calls that share their key and these labels with the refused call. `None`: the
+    /// response does not say.
     pub scope: Option<Vec<CallLabel>>,
-    /// The limit of the call's operation has room, so the operation in `scope` stands for the call's endpoint.
+    /// The limit of the call's operation has room, so the operation in `scope` stands for the call's
+    /// endpoint.
     pub is_endpoint_only: bool,
     /// The limit that standard headers state.
     pub advertised_limit: Option<AdvertisedLimit>,
@@ -51,11 +55,13 @@ pub struct Report {
     pub amounts: BTreeMap<Dimension, u64>,
     /// The quota that standard headers report as spent, in a response that is not a refusal.
     pub spent: Option<Spent>,
-    /// The refusal or error affects only one part of a batch, or one event of a stream. The vendor may have performed the rest.
+    /// The refusal or error affects only one part of a batch, or one event of a stream. The vendor may have
+    /// performed the rest.
     pub is_partial: bool,
     /// A matching rule says that the vendor has done no work, even if the status is that of a server error.
     pub is_not_performed: bool,
-    /// An error rule has matched, so [`blame`](Report::blame) comes from that rule and is not inferred from the status.
+    /// An error rule has matched, so [`blame`](Report::blame) comes from that rule and is not inferred from
+    /// the status.
     pub is_by_error_rule: bool,
     /// No rule has matched, and only the wording or the headers of an error suggest that it is a refusal.
     pub is_inferred: bool,

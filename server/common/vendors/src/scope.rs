@@ -1,24 +1,25 @@
 //! Decides which calls a refusal applies to, from the matching refusal patterns and the exhausted limits.
 //!
-//! `Report::scope` lists the labels that another call
-//! must share with the refused call to be affected. For example, `[Subject]` means calls with the same subject, and an empty list
-//! means all calls.
+//! `Report::scope` lists the labels that another call must share with the refused call to be affected. For
+//! example, `[Subject]` means calls with the same subject, and an empty list means all calls.
 //!
-//! A refusal pattern describes one kind of refusal in a preset. It may state a scope, the `limit` that causes the refusal, or a
-//! `presumed_limit`, which is blamed only if no limit is known to be exhausted.
+//! A refusal pattern describes one kind of refusal in a preset. It may state a scope, the `limit` that causes
+//! the refusal, or a `presumed_limit`, which is blamed only if no limit is known to be exhausted.
 
 use tollgate_model::{CallLabel, LimitName};
 
 use crate::{Profile, RefusalPattern, Report};
 
-/// A limit has room if more than 1/20 of it remains. With less, calls in flight or a cost above 1 can explain a refusal.
+/// A limit has room if more than 1/20 of it remains. With less, calls in flight or a cost above 1 can explain
+/// a refusal.
 const MARGIN_ONE_IN: u64 = 20;
 /// If the response does not state a limit's size, the limit has room if more than this many units remain.
 const MARGIN_WITHOUT_AMOUNT: u64 = 10;
 
 impl Profile {
-    /// Sets the scope of a refusal to the labels that all exhausted limits count by. The labels come from the preset, because the
-    /// user's resource may name its limits differently. Without such a limit, the last of `patterns` with a scope decides.
+    /// Sets the scope of a refusal to the labels that all exhausted limits count by. The labels come from the
+    /// preset, because the user's resource may name its limits differently. Without such a limit, the last of
+    /// `patterns` with a scope decides.
     pub(crate) fn set_scope(&self, patterns: &[&RefusalPattern], report: &mut Report) {
         // Refusal patterns are ordered from general to specific.
         let most_specific = patterns.iter().rev().find(|pattern| {
@@ -31,8 +32,8 @@ impl Profile {
         }
 
         report.scope = pattern_scope;
-        // Let the exhausted limits override the pattern's scope. Skip this if the vendor limits each LLM model separately,
-        // because one model's exhausted limit says nothing about other calls.
+        // Let the exhausted limits override the pattern's scope. Skip this if the vendor limits each LLM
+        // model separately, because one model's exhausted limit says nothing about other calls.
         if !self.is_per_model {
             let labels_by_limit = report.exhausted.iter().filter_map(|limit| self.call_labels.get(limit));
             if let Some(shared) =
@@ -46,8 +47,8 @@ impl Profile {
         }
     }
 
-    /// Removes exhausted limits that count only some calls. Such a limit does not explain a refusal of all calls, and its reset
-    /// is not the time to wait.
+    /// Removes exhausted limits that count only some calls. Such a limit does not explain a refusal of all
+    /// calls, and its reset is not the time to wait.
     fn drop_narrow_limits(&self, report: &mut Report) {
         let is_narrow =
             |limit: &LimitName| self.call_labels.get(limit).is_some_and(|labels| !labels.is_empty());
@@ -59,8 +60,9 @@ impl Profile {
 }
 
 impl RefusalPattern {
-    /// Whether the response's own figures show room in the limit that this pattern names. Always false for a status below 400,
-    /// because that refusal is for a GraphQL query, which may cost more than the remaining amount.
+    /// Whether the response's own figures show room in the limit that this pattern names. Always false for a
+    /// status below 400, because that refusal is for a GraphQL query, which may cost more than the remaining
+    /// amount.
     pub(crate) fn is_contradicted(&self, report: &Report) -> bool {
         if self.status < 400 {
             return false;
@@ -72,10 +74,11 @@ impl RefusalPattern {
         figures.remaining.is_some_and(|remaining| remaining > margin.max(cost))
     }
 
-    /// Restricts a refusal to the call's endpoint. Used when the figures show that this pattern's limit did not cause the
-    /// refusal.
+    /// Restricts a refusal to the call's endpoint. Used when the figures show that this pattern's limit did
+    /// not cause the refusal.
     pub(crate) fn narrow_to_endpoint(&self, report: &mut Report) {
-        // The label `Operation` stands for the endpoint. A pattern that is restricted to one subject stays so.
+        // The label `Operation` stands for the endpoint. A pattern that is restricted to one subject stays
+        // so.
         let subject_label = self.scope.iter().flatten().copied().filter(|label| *label == CallLabel::Subject);
         report.scope = Some([CallLabel::Operation].into_iter().chain(subject_label).collect());
         report.is_endpoint_only = true;

@@ -1,5 +1,5 @@
-//! SOAP 1.1 faults. They all have the status 500, and only their code says whether the caller or the server is at fault (SOAP
-//! 1.1, sections 4.4.1 and 6.2).
+//! SOAP 1.1 faults. They all have the status 500, and only their code says whether the caller or the server
+//! is at fault (SOAP 1.1, sections 4.4.1 and 6.2).
 
 use crate::preset::BODY_BYTES_MAX;
 
@@ -45,7 +45,8 @@ pub(crate) fn texts(body: &[u8], elements: &[String]) -> Vec<String> {
     texts.filter(|text| !text.is_empty()).map(str::to_owned).collect()
 }
 
-/// The text of the first element that begins with `tag`. The children of a fault have no namespace prefix, and hold only text.
+/// The text of the first element that begins with `tag`. The children of a fault have no namespace prefix,
+/// and hold only text.
 fn text_of<'a>(xml: &'a str, tag: &str) -> Option<&'a str> {
     let (_, after_name) = xml.split_once(tag)?;
     let (_attributes, content) = after_name.split_once('>')?;

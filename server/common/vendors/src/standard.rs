@@ -1,6 +1,6 @@
-//! The rate limit headers that many vendors share, for resources without a preset: the IETF's `RateLimit` in the forms of its
-//! drafts, and `X-RateLimit-*`. Only the statement "nothing is left until then" affects calls, and only where the time is
-//! unambiguous.
+//! The rate limit headers that many vendors share, for resources without a preset: the IETF's `RateLimit` in
+//! the forms of its drafts, and `X-RateLimit-*`. Only the statement "nothing is left until then" affects
+//! calls, and only where the time is unambiguous.
 
 use std::time::Duration;
 
@@ -20,10 +20,12 @@ const IETF_PREFIX: &str = "ratelimit-";
 const PREFIXES: [&str; 3] = [IETF_PREFIX, "x-ratelimit-", "x-rate-limit-"];
 const SUFFIXES: [&str; 4] = ["limit", "remaining", "reset", "reset-after"];
 
-/// Some vendors write `X-RateLimit-Reset` in milliseconds. So a plain number there counts as seconds only up to this wait.
+/// Some vendors write `X-RateLimit-Reset` in milliseconds. So a plain number there counts as seconds only up
+/// to this wait.
 const AMBIGUOUS_WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// A vendor's quota that is used up. Quotas are ordered by `resets_in` first, so the maximum is the one that resets last.
+/// A vendor's quota that is used up. Quotas are ordered by `resets_in` first, so the maximum is the one that
+/// resets last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Spent {
     /// The time until the quota resets.
@@ -75,7 +77,8 @@ pub(crate) fn spent(response: &VendorResponse<'_>, received_at: Timestamp) -> Op
     latest
 }
 
-/// The limit that the response states. Of several policies, this is the one whose amount a `limit` names, or else the first.
+/// The limit that the response states. Of several policies, this is the one whose amount a `limit` names, or
+/// else the first.
 pub(crate) fn advertised_limit(response: &VendorResponse<'_>) -> Option<AdvertisedLimit> {
     if !response.headers.iter().any(|(name, _)| reads(name)) {
         return None;
@@ -89,7 +92,8 @@ pub(crate) fn advertised_limit(response: &VendorResponse<'_>) -> Option<Advertis
     Some(AdvertisedLimit { amount, period })
 }
 
-/// Reads `100`, `limit=100`, `100;w=60` or `"name";q=100;w=60`. Ignores a policy whose unit, `qu`, is not requests.
+/// Reads `100`, `limit=100`, `100;w=60` or `"name";q=100;w=60`. Ignores a policy whose unit, `qu`, is not
+/// requests.
 fn limit_in_member(member: &str) -> Option<AdvertisedLimit> {
     if value_of(member, "qu").is_some_and(|unit| unit.trim_matches('"') != "requests") {
         return None;
@@ -109,8 +113,8 @@ fn spent_in_one_header(list: &str, received_at: Timestamp) -> Option<Spent> {
     spent_quota(value_of(list, "remaining")?, resets_in, value_of(list, "limit"))
 }
 
-/// Reads the form `"daily";r=0;t=30`, with the policy `"daily";q=100;w=86400`. Both begin with the policy's name. `r` is the
-/// remaining amount, `t` the seconds until the reset, and `q` the size of the quota.
+/// Reads the form `"daily";r=0;t=30`, with the policy `"daily";q=100;w=86400`. Both begin with the policy's
+/// name. `r` is the remaining amount, `t` the seconds until the reset, and `q` the size of the quota.
 fn spent_by_policy(member: &str, policies: &str, received_at: Timestamp) -> Option<Spent> {
     let policy = policies.split(',').find(|policy| first_item(policy) == first_item(member));
     let amount = policy.and_then(|policy| value_of(policy, "q"));

@@ -1,4 +1,5 @@
-//! Parses times in all the formats that vendors use, and returns the time that is left after the arrival of the response.
+//! Parses times in all the formats that vendors use, and returns the time that is left after the arrival of
+//! the response.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,15 +10,16 @@ use crate::Problem;
 /// The longest valid wait, which equals the longest period of a limit.
 pub const WAIT_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
 
-/// How far in the past a reset or retry time may lie, and still count as a wait of zero. Clocks differ, and some vendors update a
-/// reset only with the next call. An older time is assumed to have another format.
+/// How far in the past a reset or retry time may lie, and still count as a wait of zero. Clocks differ, and
+/// some vendors update a reset only with the next call. An older time is assumed to have another format.
 pub const PAST_MAX: Duration = Duration::from_secs(3600);
 
-/// Numbers from this value (a time in 2001) upwards are seconds since 1970. As a delay, they would be over 31 years.
+/// Numbers from this value (a time in 2001) upwards are seconds since 1970. As a delay, they would be over 31
+/// years.
 const EPOCH_SECONDS_MIN: u64 = 1_000_000_000;
 
-/// Numbers from this value (a time in 1973) upwards are milliseconds since 1970. As seconds, they would be in the year 5138 or
-/// later.
+/// Numbers from this value (a time in 1973) upwards are milliseconds since 1970. As seconds, they would be in
+/// the year 5138 or later.
 const EPOCH_MILLISECONDS_MIN: u64 = 100_000_000_000;
 
 /// How a time is written. Numbers are decimal and may have a fraction; zones default to UTC.
@@ -37,7 +39,8 @@ pub enum TimeFormat {
     Rfc3339,
     /// An instant as in HTTP's own headers: `Wed, 21 Oct 2026 07:28:00 GMT`.
     HttpDate,
-    /// An instant as JavaScript prints it: `Wed Oct 21 2026 09:28:00 GMT+0200 (Central European Summer Time)`.
+    /// An instant as JavaScript prints it: `Wed Oct 21 2026 09:28:00 GMT+0200 (Central European Summer
+    /// Time)`.
     JavaScriptDate,
     /// Detects the format from the text's syntax, or from the size of a number.
     Any,
@@ -77,7 +80,8 @@ fn parse_age(value: &[u8]) -> Option<Duration> {
 
 /// Detects the format of a time.
 pub fn detect_format(text: &str) -> Result<TimeFormat, Problem> {
-    // Only the syntax matters here. A negative or huge value gets a format too, and `time_left` then reports what is wrong.
+    // Only the syntax matters here. A negative or huge value gets a format too, and `time_left` then reports
+    // what is wrong.
     let looks_like_number = parse_number(text, Unit::Second) != Err(NOT_A_NUMBER);
     if looks_like_number {
         let whole = text.split('.').next().unwrap_or(text).parse().unwrap_or(0);
@@ -173,7 +177,8 @@ fn timestamp_from_epoch(length: Duration) -> Result<Timestamp, Problem> {
     Timestamp::from_duration(length).map_err(|_| Problem::Implausible)
 }
 
-/// The wait until `instant`. An instant in the past gives zero, or an error if it is more than `PAST_MAX` ago.
+/// The wait until `instant`. An instant in the past gives zero, or an error if it is more than `PAST_MAX`
+/// ago.
 fn wait_until(instant: Timestamp, received_at: Timestamp) -> Result<Duration, Problem> {
     let ahead = instant.duration_since(received_at);
     if ahead.is_negative() {

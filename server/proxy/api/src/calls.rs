@@ -99,7 +99,8 @@ pub struct Forecast {
     pub expected_at: Option<String>,
     /// Why the queue in which the call waits is paused.
     pub pause: Option<Problem>,
-    /// A sentence about a cause of a long wait, or about a successful write whose response looks like an error.
+    /// A sentence about a cause of a long wait, or about a successful write whose response looks like an
+    /// error.
     pub warning: Option<String>,
 }
 
@@ -193,7 +194,8 @@ pub struct Changed {
     /// The calls that a retry has left out, because they may be old versions of an import's rows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub superseded: u64,
-    /// The calls that were being sent. Each is cancelled after its current attempt, unless that attempt finishes the call.
+    /// The calls that were being sent. Each is cancelled after its current attempt, unless that attempt
+    /// finishes the call.
     #[serde(default, skip_serializing_if = "is_default")]
     pub in_flight: u64,
     /// Whether `resume` has also restarted suspended OAuth token refreshes.

@@ -1,8 +1,9 @@
-//! The JSON types with which `tollgate import` submits many calls for the proxy to store and send later, finds the calls of an
-//! earlier run, and fetches the results.
+//! The JSON types with which `tollgate import` submits many calls for the proxy to store and send later,
+//! finds the calls of an earlier run, and fetches the results.
 //!
-//! The command sends a `HandOver` with one `Listed` for each call. The proxy replies with a `HandedOver`, which has one `Answer`
-//! for each call. If a stored call already has the same idempotency key, the answer describes that "earlier call".
+//! The command sends a `HandOver` with one `Listed` for each call. The proxy replies with a `HandedOver`,
+//! which has one `Answer` for each call. If a stored call already has the same idempotency key, the answer
+//! describes that "earlier call".
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,8 @@ pub struct Listed {
     /// The id of an earlier call, from which this call takes its idempotency key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
-    /// Whether the call overwrites the calls before it in its chain. It is then not retried once a later call has been stored.
+    /// Whether the call overwrites the calls before it in its chain. It is then not retried once a later call
+    /// has been stored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overwrites: bool,
 }
@@ -74,7 +76,8 @@ pub struct Plan {
     pub team: String,
     /// The JSON pointer at which the vendor expects a record's fields.
     pub fields_at: Option<String>,
-    /// Which value clears a field at the vendor: `null` if true, the empty string if false. `None` if no preset says so.
+    /// Which value clears a field at the vendor: `null` if true, the empty string if false. `None` if no
+    /// preset says so.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clears_with_null: Option<bool>,
     /// How long an import's results are kept after its end. Proxies of version 0.5.0 omit this field.
@@ -115,8 +118,8 @@ pub struct QuotaUse {
 
 /// The proxy's answer about one call that was handed over.
 ///
-/// A real run sets only `id`, `state` and `earlier`. The other fields are the findings of a dry run, from which the command
-/// decides which calls to send.
+/// A real run sets only `id`, `state` and `earlier`. The other fields are the findings of a dry run, from
+/// which the command decides which calls to send.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Answer {
     /// The id of the stored call. `None` if a dry run has found no earlier call.
@@ -144,16 +147,16 @@ pub struct Answer {
     /// Whether the earlier call belongs to a chain, so that the proxy knows which writes came after it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ordered: bool,
-    /// The id of the write after the earlier call in its chain, which may overwrite that call's data. Failed calls and calls
-    /// without an idempotency key do not count.
+    /// The id of the write after the earlier call in its chain, which may overwrite that call's data. Failed
+    /// calls and calls without an idempotency key do not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub followed_by: Option<String>,
     /// Whether the earlier call was superseded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub superseded: bool,
-    /// The id of a stored call that would hold up the new call, because its queue is paused for a credential that does not work.
-    /// The command cancels it before sending the new call. It is either the earlier call, or a call of the same consumer that is
-    /// ahead in the chain.
+    /// The id of a stored call that would hold up the new call, because its queue is paused for a credential
+    /// that does not work. The command cancels it before sending the new call. It is either the earlier call,
+    /// or a call of the same consumer that is ahead in the chain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stuck: Option<String>,
 }
@@ -252,8 +255,8 @@ pub struct Ids {
 /// The result of `POST /_calls/results`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Results {
-    /// The results in the order of the ids. The list ends early if it gets too large. An entry is `None` if its call does not
-    /// exist, or if the caller may not read it.
+    /// The results in the order of the ids. The list ends early if it gets too large. An entry is `None` if
+    /// its call does not exist, or if the caller may not read it.
     pub results: Vec<Option<CallResult>>,
 }
 

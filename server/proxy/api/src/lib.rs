@@ -1,9 +1,12 @@
-//! The JSON of the proxy's routes under `/_calls`, `/_tenants` and `/_upstreams`. The proxy and the commands share these types.
+//! The JSON of the proxy's routes under `/_calls`, `/_tenants` and `/_upstreams`. The proxy and the commands
+//! share these types.
 //!
-//! A command may talk to an older or a newer proxy. So fields are never renamed, and a command ignores unknown fields. A field
-//! has a default only if a proxy may omit it. Times are strings in the form of RFC 3339.
+//! A command may talk to an older or a newer proxy. So fields are never renamed, and a command ignores
+//! unknown fields. A field has a default only if a proxy may omit it. Times are strings in the form of
+//! RFC 3339.
 //!
-//! The heads of the crates `tollgate-store` and `tollgate-proxy` define the terms, such as *dead letter*, *chain* and *tenant*.
+//! The heads of the crates `tollgate-store` and `tollgate-proxy` define the terms, such as *dead letter*,
+//! *chain* and *tenant*.
 
 pub mod backlogs;
 pub mod calls;
@@ -25,7 +28,8 @@ pub struct Problem {
     pub reason: String,
 }
 
-/// The body of the proxy's error responses. It has the message twice, because SDKs look for it in different fields.
+/// The body of the proxy's error responses. It has the message twice, because SDKs look for it in different
+/// fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ErrorResponse {
     /// The code and the message.
@@ -38,7 +42,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// How the reason begins with which the proxy pauses a key that has no credit. The cluster keeps a pause's reason only as text.
+/// How the reason begins with which the proxy pauses a key that has no credit. The cluster keeps a pause's
+/// reason only as text.
 pub const SPENT_BALANCE: &str = "the balance is spent";
 
 impl Problem {

@@ -1,8 +1,7 @@
 //! The routes under `/_tenants`. No type has a secret.
 //!
-//! The proxy suspends
-//! refreshes if its database may be a copy, such as a restored backup: reusing an old refresh token can make the vendor revoke
-//! access.
+//! The proxy suspends refreshes if its database may be a copy, such as a restored backup: reusing an old
+//! refresh token can make the vendor revoke access.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +33,8 @@ pub struct Tenant {
     pub refreshes_held: Option<String>,
 }
 
-/// The state of a tenant's credentials, ordered from best to worst. A tenant with several credentials has their worst state.
+/// The state of a tenant's credentials, ordered from best to worst. A tenant with several credentials has
+/// their worst state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TenantState {

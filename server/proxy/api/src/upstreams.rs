@@ -16,6 +16,7 @@ pub struct Addresses {
     pub base_path: String,
     /// Whether the proxy adds the vendor's credential.
     pub has_credential: bool,
-    /// The vendor's origins. They can have a placeholder for a customer, as in `https://{tenant}.example.com`.
+    /// The vendor's origins. They can have a placeholder for a customer, as in
+    /// `https://{tenant}.example.com`.
     pub origins: Vec<String>,
 }

@@ -1,17 +1,19 @@
-//! A reverse proxy that acquires a permit for each call to a vendor. It is a client of the cluster, which keeps all counts, so a
-//! proxy can crash or restart safely.
+//! A reverse proxy that acquires a permit for each call to a vendor. It is a client of the cluster, which
+//! keeps all counts, so a proxy can crash or restart safely.
 //!
 //! # Terms
 //!
-//! * An *upstream* is the configuration for one vendor API. Its *preset* is the built-in description of that vendor.
-//! * An *instance* is the resource whose limits apply to a call. An upstream has one, unless its resource is a *template* such as
-//!   `hubspot/*`. A tenant or an LLM model then takes the place of the `*`, as in `hubspot/4711`.
-//! * A *tenant* is a customer with its own vendor account. Its secrets are in files, unless it was *connected*: the `/_tenants`
-//!   API has put them into the *store*, the proxy's database.
+//! * An *upstream* is the configuration for one vendor API. Its *preset* is the built-in description of that
+//!   vendor.
+//! * An *instance* is the resource whose limits apply to a call. An upstream has one, unless its resource is
+//!   a *template* such as `hubspot/*`. A tenant or an LLM model then takes the place of the `*`, as in
+//!   `hubspot/4711`.
+//! * A *tenant* is a customer with its own vendor account. Its secrets are in files, unless it was
+//!   *connected*: the `/_tenants` API has put them into the *store*, the proxy's database.
 //! * A *key* names one of several credentials for a vendor account.
 //! * A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields.
-//! * A call reserves a *cost*, usually 1, on the limits that count requests, and an *amount* in each other unit (*dimension*),
-//!   such as LLM tokens.
+//! * A call reserves a *cost*, usually 1, on the limits that count requests, and an *amount* in each other
+//!   unit (*dimension*), such as LLM tokens.
 //!
 //! # Layers
 //!
@@ -20,14 +22,15 @@
 //! 1. [`parts`]: bodies, headers, memory bounds and errors.
 //! 2. [`config`]: settings, upstreams and credentials, as read from files.
 //! 3. [`connection`] and [`credential`]: the pool of connections, and the vendor's credentials with OAuth.
-//! 4. [`state`]: upstreams, their instances, the cache and statistics. [`tenant`] connects, lists and removes customers.
+//! 4. [`state`]: upstreams, their instances, the cache and statistics. [`tenant`] connects, lists and removes
+//!    customers.
 //! 5. [`call`]: one caller's request, with its deadline.
 //! 6. [`phase`]: the steps of a call.
 //! 7. [`driver`]: one attempt, and the retry loops for a waiting caller and for a stored call.
 //! 8. [`server`]: finds the upstream of a request, and serves health checks and webhooks.
 //!
-//! Another crate can take over calls with an [`Extension`], and send them later. The crate `tollgate-host` accepts the
-//! connections. `docs/reference/proxy.md` is the manual.
+//! Another crate can take over calls with an [`Extension`], and send them later. The crate `tollgate-host`
+//! accepts the connections. `docs/reference/proxy.md` is the manual.
 
 mod call;
 mod config;

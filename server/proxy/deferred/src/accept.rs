@@ -15,10 +15,11 @@ use crate::{
     store_error,
 };
 
-/// Stores `call` for later sending, and returns a receipt: a 202 response with the call's id and its expected send time.
+/// Stores `call` for later sending, and returns a receipt: a 202 response with the call's id and its expected
+/// send time.
 ///
-/// If an earlier call has the same idempotency key, nothing is stored. The caller then gets the earlier call's receipt, or an
-/// error if the two requests differ.
+/// If an earlier call has the same idempotency key, nothing is stored. The caller then gets the earlier
+/// call's receipt, or an error if the two requests differ.
 pub async fn accept(
     deferred: &Deferred,
     call: &mut Call,

@@ -1,4 +1,5 @@
-//! The task for one request to the vendor: it loads a deferred call or a batch of calls from the store, and makes one attempt.
+//! The task for one request to the vendor: it loads a deferred call or a batch of calls from the store, and
+//! makes one attempt.
 //!
 //! The task that sends a queue spawns it.
 
@@ -11,7 +12,8 @@ use crate::{merge, progress::Progress, replay::Replayer, store_error};
 /// The memory of a waiting call, apart from its request.
 const CALL_BYTES: u64 = 24 << 10;
 
-/// A call in a batch is in memory three times: as a stored request, as a parsed item, and in the batch's body.
+/// A call in a batch is in memory three times: as a stored request, as a parsed item, and in the batch's
+/// body.
 const MERGED_COPIES: u64 = 3;
 
 /// Makes the attempt, and reports the result to the queue's task.
@@ -33,7 +35,8 @@ pub async fn run(replayer: Replayer) {
     let _ = replayer.progress.send((call.id, progress));
 }
 
-/// Sends the calls, as a batch if there are several. An entry is `None` if its call no longer waits, as after a cancellation.
+/// Sends the calls, as a batch if there are several. An entry is `None` if its call no longer waits, as after
+/// a cancellation.
 async fn send(replayer: &Replayer, mut calls: Vec<Option<LoadedCall>>) -> Progress {
     let Some(first) = calls.remove(0) else { return Progress::Inconclusive };
     if calls.is_empty() {

@@ -1,7 +1,9 @@
-//! Computes statistics about deferred calls for `/_calls/backlogs`, the metrics, the log and the proxy's reports to the cluster.
+//! Computes statistics about deferred calls for `/_calls/backlogs`, the metrics, the log and the proxy's
+//! reports to the cluster.
 //!
-//! `keep_refreshing_snapshot` periodically reads all queues from the store, and `sum` adds them up into a `Backlog` for each resource.
-//! Metrics and reports use the resulting `Snapshot`, so they never wait for the store.
+//! `keep_refreshing_snapshot` periodically reads all queues from the store, and `sum` adds them up into a
+//! `Backlog` for each resource. Metrics and reports use the resulting `Snapshot`, so they never wait for the
+//! store.
 
 use std::{
     cmp::Reverse,
@@ -30,7 +32,8 @@ use crate::{
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// After a snapshot, the proxy sleeps this many times as long as the snapshot took, so that a large store is read less often.
+/// After a snapshot, the proxy sleeps this many times as long as the snapshot took, so that a large store is
+/// read less often.
 const SLEEP_PER_READ_TIME: u32 = 10;
 
 /// The cluster's bounds on the dead letters and imports in a report, and on their texts.
@@ -85,7 +88,8 @@ pub struct Snapshot {
 }
 
 impl Backlog {
-    /// The expected time until no call waits. `None` if all waiting calls are paused, or if the time is unknown.
+    /// The expected time until no call waits. `None` if all waiting calls are paused, or if the time is
+    /// unknown.
     pub fn ends_in(&self) -> Option<Duration> {
         let are_all_paused = self.paused > 0 && self.paused >= self.counts.open();
         if self.is_end_unknown || are_all_paused { None } else { Some(self.slowest_queue_ends_in) }
@@ -114,7 +118,8 @@ impl Backlog {
         }
     }
 
-    /// Adds the forecast for the last call of `queue`. The backlog ends when its slowest queue does, apart from paused queues.
+    /// Adds the forecast for the last call of `queue`. The backlog ends when its slowest queue does, apart
+    /// from paused queues.
     fn add_forecast(&mut self, queue: &CallQueue, forecast: Forecast) {
         match forecast.pause {
             Some(pause) => {
@@ -133,7 +138,8 @@ impl Backlog {
     }
 }
 
-/// Sums the queues by the key from `group`, which returns `None` for queues to leave out. The queues come from `Store::queues`.
+/// Sums the queues by the key from `group`, which returns `None` for queues to leave out. The queues come
+/// from `Store::queues`.
 pub fn sum<K: Ord>(
     deferred: &Deferred,
     queues: &[CallQueue],
@@ -232,7 +238,8 @@ impl Deferred {
         }
     }
 
-    /// Pauses the queues whose tenant has no credential, forgets the rate-limited calls that have finished, and builds a snapshot.
+    /// Pauses the queues whose tenant has no credential, forgets the rate-limited calls that have finished,
+    /// and builds a snapshot.
     async fn tidy_and_take_snapshot(
         &self,
         context: &Context,
@@ -284,13 +291,14 @@ impl Deferred {
         Ok(by_resource)
     }
 
-    /// Keeps warnings from naming a rate-limited call that has finished. This proxy is not notified if an operator cancels such a
-    /// call or another proxy finishes it, so this checks the store.
+    /// Keeps warnings from naming a rate-limited call that has finished. This proxy is not notified if an
+    /// operator cancels such a call or another proxy finishes it, so this checks the store.
     async fn forget_finished_rate_limited_calls(&self) -> tollgate_store::Result<()> {
         // Each recently active queue has a history of its successes and failures in memory.
         let histories: Vec<_> = self.histories.lock().values().cloned().collect();
         for history in histories {
-            // A warning names either the oldest rate-limited call that blocks later writes, or the oldest of all.
+            // A warning names either the oldest rate-limited call that blocks later writes, or the oldest of
+            // all.
             let blocker = history.lock().throttled_calls.blocker(Instant::now());
             let oldest = history.lock().throttled_calls.oldest(Instant::now());
             for id in blocker.into_iter().chain(oldest) {
@@ -355,8 +363,8 @@ impl ImportName {
     }
 }
 
-/// The imports for the proxy's report, by the resource of their upstream. The report is limited in size, so running imports come
-/// first, followed by imports with dead letters.
+/// The imports for the proxy's report, by the resource of their upstream. The report is limited in size, so
+/// running imports come first, followed by imports with dead letters.
 fn listed_imports(backlogs: BTreeMap<ImportName, Backlog>) -> BTreeMap<String, Vec<Import>> {
     let mut backlogs = Vec::from_iter(backlogs);
     backlogs.sort_by_key(|(_, backlog)| {

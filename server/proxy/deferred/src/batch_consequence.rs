@@ -1,15 +1,18 @@
-//! Decides what follows from an attempt of a batch, as [`crate::consequence`] does for a single call. It is a pure function.
+//! Decides what follows from an attempt of a batch, as [`crate::consequence`] does for a single call. It is a
+//! pure function.
 
 use tollgate_vendors::verdict::{Cause, Performed, Verdict};
 
-/// After this many failed attempts, the calls are sent unbatched. For example, the credential may allow single calls but not the
-/// batch endpoint.
+/// After this many failed attempts, the calls are sent unbatched. For example, the credential may allow
+/// single calls but not the batch endpoint.
 const ATTEMPTS_MAX: u64 = 3;
 
-/// A rejected batch with at most this many calls is resent call by call, because halving it would save no requests.
+/// A rejected batch with at most this many calls is resent call by call, because halving it would save no
+/// requests.
 const UNDIVIDED_MAX: usize = 4;
 
-/// The same bound while batches have cost the queue extra requests. Bad records may then be so common that each half has one.
+/// The same bound while batches have cost the queue extra requests. Bad records may then be so common that
+/// each half has one.
 const UNDIVIDED_WITHOUT_SAVINGS_MAX: usize = 16;
 
 /// The facts about an attempt of a batch that has a verdict.
@@ -35,9 +38,11 @@ pub enum BatchConsequence {
     RetrySoon,
     /// The vendor has performed none of the calls. They wait, and may then be sent without a batch.
     NotPerformed { send_unbatched: bool },
-    /// Some records are bad, but the response does not say which. Each half of the calls becomes a batch of its own.
+    /// Some records are bad, but the response does not say which. Each half of the calls becomes a batch of
+    /// its own.
     Halve,
-    /// Each call gets its own part of the response. This also covers a rejected batch that is too small to halve.
+    /// Each call gets its own part of the response. This also covers a rejected batch that is too small to
+    /// halve.
     SplitResponse,
 }
 
@@ -45,10 +50,11 @@ pub enum BatchConsequence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterSplit {
     Continue,
-    /// The preset's rule for merging is probably wrong. The queue stops until an operator resumes it, so that no more batches are
-    /// affected.
+    /// The preset's rule for merging is probably wrong. The queue stops until an operator resumes it, so that
+    /// no more batches are affected.
     HoldQueue,
-    /// The vendor has failed, so the queue waits until it works again. Unlike `HoldQueue`, this needs no operator.
+    /// The vendor has failed, so the queue waits until it works again. Unlike `HoldQueue`, this needs no
+    /// operator.
     PauseQueue,
 }
 

@@ -27,8 +27,8 @@ pub struct BatchPlan {
 }
 
 impl BatchPlan {
-    /// Works out how a new call can be merged. `None` if it must be sent as its own request. `key` is the store's key for
-    /// hashing.
+    /// Works out how a new call can be merged. `None` if it must be sent as its own request. `key` is the
+    /// store's key for hashing.
     pub fn of_call(call: &Call, body: &[u8], key: &Key) -> Option<BatchPlan> {
         let params = &call.params;
         if !is_plain_json(call) {
@@ -66,8 +66,8 @@ fn is_charged_as_in_preset(call: &Call) -> bool {
         && preset_route.settings.amount == params.route.amount
 }
 
-/// Hashes the values on which the calls of one batch must agree: the method, batch endpoint, token, account and headers.
-/// Headers that do not affect the vendor's response, such as those for tracing, are left out.
+/// Hashes the values on which the calls of one batch must agree: the method, batch endpoint, token, account
+/// and headers. Headers that do not affect the vendor's response, such as those for tracing, are left out.
 fn batch_hash(call: &Call, batch_path: &str, key: &Key) -> i64 {
     let head = &call.head;
     let params = &call.params;
@@ -95,8 +95,8 @@ fn is_plain_json(call: &Call) -> bool {
         && !has_unmergeable_header
 }
 
-/// The first rule of the call's preset that covers the call, and the call as an item of a batch. `None` also if the batch
-/// endpoint is outside the upstream's base URL.
+/// The first rule of the call's preset that covers the call, and the call as an item of a batch. `None` also
+/// if the batch endpoint is outside the upstream's base URL.
 pub fn find_rule<'c>(call: &'c Call, body: &[u8]) -> Option<(&'c MergeRule, Item)> {
     for rule in &call.params.preset.as_ref()?.merges {
         if let Some(item) = rule.item(&call.head.method, call.head.target.path(), body) {
@@ -116,14 +116,15 @@ struct OpenBatch {
 
 /// Groups calls into requests of up to `batch_size` calls, in the order of their first calls.
 ///
-/// `has_more` means that the store may have further calls ready. An incomplete last batch is then left out so that it can be
-/// filled later, unless it is the only request.
+/// `has_more` means that the store may have further calls ready. An incomplete last batch is then left out so
+/// that it can be filled later, unless it is the only request.
 pub fn group_into_requests(calls: Vec<ReadyCall>, batch_size: usize, has_more: bool) -> Vec<Vec<ReadyCall>> {
     let mut requests = Vec::<Vec<ReadyCall>>::new();
     let mut open_batches = HashMap::<i64, OpenBatch>::new();
     let mut last_batch_index = None;
     for call in calls {
-        // An overtaking call tests whether an earlier write is bad or the vendor is down, so it needs its own response.
+        // An overtaking call tests whether an earlier write is bad or the vendor is down, so it needs its own
+        // response.
         let hash = match call.batch {
             Some(hash) if !call.is_overtaking => hash,
             _ => {

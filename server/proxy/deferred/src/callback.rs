@@ -1,10 +1,12 @@
 //! Delivers the final result of a deferred call to the caller's URL, at least once.
 //!
-//! The request follows Standard Webhooks 1.0 (read on 27 December 2026): its id is the same for each delivery of one result, and its
-//! signature is an HMAC-SHA256 of `id.timestamp.body`. Only a 2xx status counts as delivered, and 410 ends the deliveries.
+//! The request follows Standard Webhooks 1.0 (read on 27 December 2026): its id is the same for each delivery
+//! of one result, and its signature is an HMAC-SHA256 of `id.timestamp.body`. Only a 2xx status counts as
+//! delivered, and 410 ends the deliveries.
 //!
-//! A *receiver* is a server that gets callbacks, and a *webhook* is one URL path on that server. A proxy *claims* callbacks in
-//! the store before it delivers them, so that other proxies skip them for the time of a lease.
+//! A *receiver* is a server that gets callbacks, and a *webhook* is one URL path on that server. A proxy
+//! *claims* callbacks in the store before it delivers them, so that other proxies skip them for the time of a
+//! lease.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -58,7 +60,8 @@ const BUSY_WEBHOOK_DELIVERIES: usize = CLAIMED_MAX;
 /// If this many of its webhooks are paused, the whole server is paused.
 const PAUSED_WEBHOOKS_MAX: usize = 32;
 
-/// After a webhook has said that it is overloaded, it gets no new delivery for its `Retry-After`, within these bounds.
+/// After a webhook has said that it is overloaded, it gets no new delivery for its `Retry-After`, within
+/// these bounds.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
@@ -84,7 +87,8 @@ pub struct Callbacks {
     memory: Semaphore,
 }
 
-/// A server that gets callbacks. Each has its own queue, in which a webhook that refuses or hangs is passed over.
+/// A server that gets callbacks. Each has its own queue, in which a webhook that refuses or hangs is passed
+/// over.
 pub(crate) struct Receiver {
     /// The scheme, host and port.
     pub server: String,
@@ -136,14 +140,15 @@ async fn deliver_to(deferred: &Arc<Deferred>, receiver: &Arc<Receiver>) {
         }
         drop(free_slots);
         if has_claimed_all_due {
-            // A claim is slow if it must skip many callbacks of a busy webhook, and it blocks the store's other reads meanwhile.
-            // So poll less often after a slow claim.
+            // A claim is slow if it must skip many callbacks of a busy webhook, and it blocks the store's
+            // other reads meanwhile. So poll less often after a slow claim.
             let _ = timeout(POLL_EVERY.max(began.elapsed() * 5), webhook_has_room.notified()).await;
         }
     }
 }
 
-/// Delivers a callback in a task of its own. The callback counts as in flight, and holds `slot`, until that task ends.
+/// Delivers a callback in a task of its own. The callback counts as in flight, and holds `slot`, until that
+/// task ends.
 fn spawn_delivery(
     deferred: &Arc<Deferred>,
     receiver: &Arc<Receiver>,
@@ -227,8 +232,8 @@ impl Receiver {
 }
 
 impl Callbacks {
-    /// Reads the signing secret, and creates an HTTP client for each server. Private addresses are allowed, because the operator
-    /// has configured the prefixes.
+    /// Reads the signing secret, and creates an HTTP client for each server. Private addresses are allowed,
+    /// because the operator has configured the prefixes.
     pub fn new(prefixes: &[Origin], secret_file: PathBuf) -> Result<Callbacks, String> {
         let secret = Secret::open(&SecretSource::File(secret_file.clone()))?;
         signing_keys(&secret.current()).ok_or_else(|| {
@@ -247,13 +252,14 @@ impl Callbacks {
         Ok(Callbacks { prefixes: prefixes.to_vec(), receivers, secret, memory: Semaphore::new(MEMORY_BYTES) })
     }
 
-    /// Checks that `url` is allowed, and finds its server. Prefixes match whole segments: `/hooks` allows `/hooks/a`, but not
-    /// `/hooks2`.
+    /// Checks that `url` is allowed, and finds its server. Prefixes match whole segments: `/hooks` allows
+    /// `/hooks/a`, but not `/hooks2`.
     pub(crate) fn find(&self, url: &str) -> Result<(&Receiver, Uri), &'static str> {
         let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some() && url.len() <= URL_BYTES_MAX);
         let uri = uri.ok_or("must be an absolute URL of at most 2,048 bytes")?;
         let path = percent_decode_str(uri.path()).decode_utf8_lossy();
-        // A path such as `/hooks/../admin` would escape its prefix. Some servers also end a segment at `\` or `;`.
+        // A path such as `/hooks/../admin` would escape its prefix. Some servers also end a segment at `\` or
+        // `;`.
         if path.split(['/', '\\', ';']).any(|segment| matches!(segment, "." | "..")) {
             return Err("the path must not have the segments `.` or `..`");
         }
@@ -315,8 +321,8 @@ fn retry_delay(earlier_tries: u32) -> Duration {
     delay.mul_f64(rand::random_range(0.7..1.0))
 }
 
-/// Warns about a callback's first failure if few callbacks are pending. Of all other failures, it warns about only one in a
-/// thousand, because a dead receiver fails every call of a backlog.
+/// Warns about a callback's first failure if few callbacks are pending. Of all other failures, it warns about
+/// only one in a thousand, because a dead receiver fails every call of a backlog.
 fn log_retry(deferred: &Deferred, callback: Callback, problem: &str) {
     let is_isolated_failure = callback.tries == 0 && deferred.snapshot.lock().pending_callbacks < 10;
     if is_isolated_failure || rand::random_ratio(1, 1_000) {

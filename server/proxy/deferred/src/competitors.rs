@@ -21,7 +21,8 @@ struct Competitor {
     pace: f64,
 }
 
-/// The number of requests that competing queues send while a queue waits, and their combined requests per second.
+/// The number of requests that competing queues send while a queue waits, and their combined requests per
+/// second.
 #[derive(Clone, Copy, Default)]
 pub struct CompetingLoad {
     pub requests: u64,
@@ -45,9 +46,9 @@ impl CompetingQueues {
         competitors
     }
 
-    /// Estimates what other queues send while the queue `id` sends `requests` requests. A queue with a higher priority sends its
-    /// whole backlog first. A queue with equal priority takes turns with this queue, so it sends at most `requests`.
-    /// `id` is `None` for calls that are not stored yet.
+    /// Estimates what other queues send while the queue `id` sends `requests` requests. A queue with a higher
+    /// priority sends its whole backlog first. A queue with equal priority takes turns with this queue, so it
+    /// sends at most `requests`. `id` is `None` for calls that are not stored yet.
     pub fn load_during(&self, id: Option<QueueId>, labels: &QueueLabels, requests: u64) -> CompetingLoad {
         let own_rank = rank(labels);
         let mut others = CompetingLoad::default();

@@ -1,7 +1,8 @@
-//! Decides whether a deferred call finishes, is retried or pauses its queue after an attempt. The decision is a pure function.
+//! Decides whether a deferred call finishes, is retried or pauses its queue after an attempt. The decision is
+//! a pure function.
 //!
-//! It has two inputs. The `Verdict` says whether the vendor has performed the call, and what caused a failure. The
-//! `FailureScope` says whether only this call fails or all calls do.
+//! It has two inputs. The `Verdict` says whether the vendor has performed the call, and what caused a
+//! failure. The `FailureScope` says whether only this call fails or all calls do.
 
 use tollgate_client::Retries;
 use tollgate_store::State;
@@ -9,22 +10,24 @@ use tollgate_vendors::verdict::{Cause, Performed, Reach, Verdict};
 
 use crate::history::FailureScope;
 
-/// The retry limit for a call that the vendor has certainly not performed. It is high, because a record can stay locked for
-/// minutes.
+/// The retry limit for a call that the vendor has certainly not performed. It is high, because a record can
+/// stay locked for minutes.
 const TRIES_IF_NOT_PERFORMED: u32 = 12;
 
 /// The facts about an attempt that has a verdict.
 #[derive(Clone, Copy)]
 pub struct AttemptFacts {
     pub verdict: Verdict,
-    /// How likely this kind of failure is to affect other calls too. Unlike the `FailureScope`, it ignores the queue's history.
+    /// How likely this kind of failure is to affect other calls too. Unlike the `FailureScope`, it ignores
+    /// the queue's history.
     pub reach: Reach,
     /// Whether the proxy would retry after this verdict if the call were not deferred.
     pub may_repeat: bool,
     pub only_reads: bool,
     /// Whether it does no harm if the vendor performs the call twice.
     pub is_safe_to_repeat: bool,
-    /// The error only resembles a rate limit, and the vendor accepts other calls. So the call itself may be wrong.
+    /// The error only resembles a rate limit, and the vendor accepts other calls. So the call itself may be
+    /// wrong.
     pub is_doubtful_rate_limit: bool,
     /// The tries that the call had used before this attempt.
     pub tries: u32,
@@ -65,7 +68,8 @@ impl AttemptFacts {
         self.has_cause_outside_call() && !self.waits_for_limit()
     }
 
-    /// Whether the call may wait for another attempt. Unlike a direct call, it can also wait for its credential to be repaired.
+    /// Whether the call may wait for another attempt. Unlike a direct call, it can also wait for its
+    /// credential to be repaired.
     pub fn can_wait(&self) -> bool {
         self.may_repeat || self.verdict == Verdict::new(Performed::No, Cause::Credential)
     }
@@ -75,7 +79,8 @@ impl AttemptFacts {
         (scope == Some(FailureScope::ThisCall) && self.can_wait()) || self.is_doubtful_rate_limit
     }
 
-    /// Decides what happens next. `scope` is `None` unless the failure [may be shared](AttemptFacts::may_affect_all_calls).
+    /// Decides what happens next. `scope` is `None` unless the failure [may be
+    /// shared](AttemptFacts::may_affect_all_calls).
     pub fn consequence(&self, scope: Option<FailureScope>) -> Consequence {
         let is_last_try = self.tries + 1 >= self.tries_max();
         if self.is_doubtful_rate_limit && is_last_try {
@@ -84,7 +89,8 @@ impl AttemptFacts {
         if self.waits_for_limit() {
             return Consequence::WaitForLimit;
         }
-        // Without a scope, the call has succeeded, was partly performed, or has no failure that waiting would cure.
+        // Without a scope, the call has succeeded, was partly performed, or has no failure that waiting would
+        // cure.
         let Some(scope) = scope else { return Consequence::Finish(self.final_state()) };
         if !self.can_wait() {
             return match scope {
@@ -97,8 +103,8 @@ impl AttemptFacts {
             FailureScope::AllCalls if self.reach == Reach::All => Consequence::PauseQueue,
             FailureScope::AllCalls => Consequence::ProbeWithOtherCalls,
             FailureScope::TestWithNextCall => {
-                // The next call may fail in the same way. If this kind of failure leaves open whether a call was performed, the
-                // next call must be safe to repeat, or it would end as `unknown`.
+                // The next call may fail in the same way. If this kind of failure leaves open whether a call
+                // was performed, the next call must be safe to repeat, or it would end as `unknown`.
                 Consequence::StepAside { needs_repeatable: self.verdict.performed != Performed::No }
             }
             FailureScope::Undecided => Consequence::RetrySoon,
@@ -130,7 +136,8 @@ impl AttemptFacts {
         match (self.verdict.performed, self.verdict.cause) {
             (Performed::Yes, _) => State::Succeeded,
             (Performed::No, _) => State::Failed,
-            // An unclear response, such as a redirect, does not show that a write has failed, even one that is safe to repeat.
+            // An unclear response, such as a redirect, does not show that a write has failed, even one that
+            // is safe to repeat.
             (Performed::Unknown, Cause::None | Cause::Credential) if !self.only_reads => State::Unknown,
             _ if self.is_safe_to_repeat => State::Failed,
             _ => State::Unknown,

@@ -1,4 +1,5 @@
-//! Describes how much of each limit a typical request of a queue uses, so that forecasts need not read every stored call.
+//! Describes how much of each limit a typical request of a queue uses, so that forecasts need not read every
+//! stored call.
 
 use serde::{Deserialize, Serialize};
 use tollgate_client::v1::Limit;
@@ -20,7 +21,8 @@ pub struct Demand {
     /// The consumer of the request's permit, if the call is stored under another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer: Option<String>,
-    /// Whether the stored JSON could not be parsed. The calls are still sent, but without merging or a forecast.
+    /// Whether the stored JSON could not be parsed. The calls are still sent, but without merging or a
+    /// forecast.
     #[serde(skip)]
     pub is_damaged: bool,
 }
@@ -41,8 +43,8 @@ impl Demand {
         let charged_items = if route.counts_items() { size as u64 } else { 1 };
         let total = settings.cost_of(charged_items);
 
-        // Charge `total` as an amount if the route names a dimension, and otherwise as the cost. If the route sets no cost, use
-        // the cost that the resource defines for the operation.
+        // Charge `total` as an amount if the route names a dimension, and otherwise as the cost. If the route
+        // sets no cost, use the cost that the resource defines for the operation.
         let names_dimension = settings.amount.is_some();
         let sets_cost = settings.cost.is_some() || route.counts_items();
         let cost = if sets_cost && !names_dimension { total } else { definition.cost_of(&operation) };
@@ -67,8 +69,8 @@ impl Demand {
         serde_json::to_string(self).expect("strings and integers are valid JSON")
     }
 
-    /// The units of the limit that one request uses. This is 0 for a shadow limit, which delays no call, and for a limit that
-    /// does not apply to the operation.
+    /// The units of the limit that one request uses. This is 0 for a shadow limit, which delays no call, and
+    /// for a limit that does not apply to the operation.
     pub fn units(&self, limit: &Limit) -> u64 {
         if limit.shadow || !counts(limit, &self.operation) {
             return 0;

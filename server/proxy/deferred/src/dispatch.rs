@@ -47,11 +47,12 @@ impl Deferred {
                 self.keep_polling_usage(&proxy.context.client)
             )
         };
-        // Keep sending heartbeats during shutdown. Otherwise other proxies would consider this proxy dead, and take over its
-        // calls and OAuth refreshes in flight.
+        // Keep sending heartbeats during shutdown. Otherwise other proxies would consider this proxy dead,
+        // and take over its calls and OAuth refreshes in flight.
         let work_during_shutdown =
             async { tokio::join!(keep_alive(&self), self.keep_polling_tenants(&proxy.context)) };
-        // A shutdown first calls `stop`, which cancels `stopping`, and later `leave`, which cancels `leaving`.
+        // A shutdown first calls `stop`, which cancels `stopping`, and later `leave`, which cancels
+        // `leaving`.
         tokio::join!(
             self.stopping.run_until_cancelled(work),
             self.leaving.run_until_cancelled(work_during_shutdown),
@@ -78,7 +79,8 @@ impl Deferred {
     }
 }
 
-/// Keeps claiming queues that have work and whose upstream this proxy serves, and starts a task for each queue.
+/// Keeps claiming queues that have work and whose upstream this proxy serves, and starts a task for each
+/// queue.
 async fn claim_queues(proxy: &Arc<Proxy>, deferred: &Arc<Deferred>) {
     loop {
         let room = QUEUES_MAX - deferred.queues.lock().len();
@@ -126,7 +128,8 @@ async fn keep_reloading_callback_secret(deferred: &Deferred) {
 
 async fn erase_expired(deferred: &Deferred) {
     loop {
-        // Forget the recorded successes and failures of inactive queues, unless a queue's task still uses them.
+        // Forget the recorded successes and failures of inactive queues, unless a queue's task still uses
+        // them.
         deferred.histories.lock().retain(|_, history| {
             let is_used_by_task = Arc::strong_count(history) > 1;
             is_used_by_task || history.lock().is_worth_keeping(Instant::now())

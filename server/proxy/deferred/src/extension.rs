@@ -12,7 +12,8 @@ use tollgate_proxy::{
 
 use crate::{Deferred, accept::accept, api, grants::StoredGrants, request::Deferral};
 
-/// The proxy's extension for deferred calls. It holds `None` if the proxy has no store, and then refuses to defer calls.
+/// The proxy's extension for deferred calls. It holds `None` if the proxy has no store, and then refuses to
+/// defer calls.
 pub struct DeferralExtension(pub Option<Arc<Deferred>>);
 
 impl Extension for DeferralExtension {
@@ -34,12 +35,13 @@ impl Extension for DeferralExtension {
         if !api::is_under(path, api::PREFIX) && !api::is_under(path, api::tenants::PREFIX) {
             return None;
         }
-        // Without a store, let the upstreams match first, so that a vendor's own `/_calls` path stays reachable.
+        // Without a store, let the upstreams match first, so that a vendor's own `/_calls` path stays
+        // reachable.
         if self.0.is_some() { Some(Precedence::BeforeUpstreams) } else { Some(Precedence::AfterUpstreams) }
     }
 
-    /// Serves a claimed path. `is_dedicated` means that the caller came through an upstream's own port or host name, and so must
-    /// not reach other upstreams.
+    /// Serves a claimed path. `is_dedicated` means that the caller came through an upstream's own port or
+    /// host name, and so must not reach other upstreams.
     fn serve(
         &self,
         context: Arc<Context>,
@@ -57,7 +59,8 @@ impl Extension for DeferralExtension {
         })
     }
 
-    /// Returns a handler that stores the call if it is to be deferred, or `None` if the proxy should send it now.
+    /// Returns a handler that stores the call if it is to be deferred, or `None` if the proxy should send it
+    /// now.
     fn intercept(&self, request: &mut AdmittedRequest) -> Result<Option<Handler>, Refusal> {
         let Some(deferral) = Deferral::read(self.0.as_deref(), request)? else { return Ok(None) };
         // Without a store, `Deferral::read` has already refused the call.
@@ -76,8 +79,8 @@ impl Extension for DeferralExtension {
         }
     }
 
-    /// Adds the deferred calls to the proxy's status report. If upstreams share a resource, only the first lists its dead letters
-    /// and imports.
+    /// Adds the deferred calls to the proxy's status report. If upstreams share a resource, only the first
+    /// lists its dead letters and imports.
     fn complete_report(&self, upstreams: &mut [ProxyUpstream]) {
         let Some(deferred) = &self.0 else { return };
         let mut reported = BTreeSet::new();

@@ -1,9 +1,10 @@
-//! Estimates when a deferred call will be sent, and warns about backlogs that are stuck, slow or about to use up a quota.
+//! Estimates when a deferred call will be sent, and warns about backlogs that are stuck, slow or about to use
+//! up a quota.
 //!
 //! The estimate is the later of two times: one computed from the limits, and one from the queue's pace.
 //!
-//! Calls that are not deferred use the same limits, but only the pace reflects them. So the estimate ignores them for a queue's
-//! first seconds, and is unknown if they leave the queue no permits.
+//! Calls that are not deferred use the same limits, but only the pace reflects them. So the estimate ignores
+//! them for a queue's first seconds, and is unknown if they leave the queue no permits.
 //!
 //! A *long limit* has a period of at least 5 minutes, and is not counted
 //! by consumer or subject. Only for long limits does the estimate consider how much is left.
@@ -37,20 +38,23 @@ const QUOTA_PERIOD: Duration = Duration::from_secs(23 * 3_600);
 /// The cluster spreads calls of low priority over windows of up to this period.
 const TURNS_PERIOD_MAX: Duration = Duration::from_secs(60);
 
-/// The proxy warns about ordered writes if this many are blocked, and they need at least twice the time that the limits do.
+/// The proxy warns about ordered writes if this many are blocked, and they need at least twice the time that
+/// the limits do.
 const BLOCKED_MIN: i64 = 100;
 
 /// Ordered writes that end within this time get no warning.
 const ORDER_WARNING_AFTER: Duration = Duration::from_secs(10);
 
-/// The end of a queue is unknown if none of its calls has finished in this time, although no limit explains that.
+/// The end of a queue is unknown if none of its calls has finished in this time, although no limit explains
+/// that.
 const STALLED_AFTER: Millis = 5_000;
 
 const FORECAST_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 #[derive(Default)]
 pub struct Forecast {
-    /// The time until the call is sent. `None` if it has finished, if a person must act first, or if the time is unknown.
+    /// The time until the call is sent. `None` if it has finished, if a person must act first, or if the time
+    /// is unknown.
     pub sent_in: Option<Duration>,
     /// A code and a sentence that say why the queue is paused.
     pub pause: Option<Problem>,
@@ -70,7 +74,8 @@ impl Deferred {
         }
     }
 
-    /// The forecast for a waiting call at `position`, which may be blocked by an earlier write in another queue.
+    /// The forecast for a waiting call at `position`, which may be blocked by an earlier write in another
+    /// queue.
     pub(crate) fn forecast_for_position(
         &self,
         position: &Position,
@@ -82,7 +87,8 @@ impl Deferred {
         own.blocked_by(position.blocker.as_ref())
     }
 
-    /// Estimates for a planned import how much of each quota its `requests` would use, and when they would end.
+    /// Estimates for a planned import how much of each quota its `requests` would use, and when they would
+    /// end.
     pub(crate) fn estimate(
         &self,
         call: &NewCall,
@@ -171,7 +177,8 @@ impl Deferred {
         Forecast { sent_in, pause, warning: warning.or(all_throttled_warning) }
     }
 
-    /// Warns if the vendor has rate-limited every remaining call of the queue, and names the oldest call as an example.
+    /// Warns if the vendor has rate-limited every remaining call of the queue, and names the oldest call as
+    /// an example.
     fn all_throttled_warning(&self, queue: &CallQueue) -> Option<String> {
         let history = self.histories.lock().get(&queue.id)?.clone();
         let throttled_calls = &history.lock().throttled_calls;
@@ -235,12 +242,14 @@ impl QueuedRequest<'_> {
 
     /// `None` if the limit does not delay the request.
     fn time_by_limit(&self, definition: &Definition, limit: &Limit) -> Option<Duration> {
-        // Other queues may have other operations, consumers or subjects, so count them only on a limit that covers all calls.
+        // Other queues may have other operations, consumers or subjects, so count them only on a limit that
+        // covers all calls.
         let is_shared = limit.operations.is_empty() && !is_per_consumer_or_subject(limit);
         let ahead = if is_shared { self.own_ahead + self.others_ahead } else { self.own_ahead };
         let own_units = self.demand.units(limit);
         let units_ahead = own_units.saturating_mul(ahead);
-        // Scale by the part of the limit that the consumer can use: a budget of 50% doubles the time, and two API keys halve it.
+        // Scale by the part of the limit that the consumer can use: a budget of 50% doubles the time, and two
+        // API keys halve it.
         let percent =
             usable_percent(definition, limit, self.consumer).max(1) * counter_count(definition, limit);
         let time_for = |units: u64| time_to_grant(limit, units.saturating_mul(100) / percent);
@@ -260,7 +269,8 @@ impl QueuedRequest<'_> {
                 return time_for(missing);
             }
             let next_window_in = if left.full_in.is_zero() { period } else { left.full_in };
-            // The next window grants the first missing unit at once. With 100 a day, unit 100 needs no further day, but 101 does.
+            // The next window grants the first missing unit at once. With 100 a day, unit 100 needs no
+            // further day, but 101 does.
             return Some(time_for(missing - 1)?.saturating_add(next_window_in));
         }
         let by_turns =
@@ -269,7 +279,8 @@ impl QueuedRequest<'_> {
     }
 }
 
-/// About how long `units` of low priority wait for their turns at a short window. The first tenth of the window needs no turns.
+/// About how long `units` of low priority wait for their turns at a short window. The first tenth of the
+/// window needs no turns.
 fn time_by_turns(limit: &Limit, units: u64) -> Option<Duration> {
     let (amount, period) = window(limit).filter(|(_, period)| *period <= TURNS_PERIOD_MAX)?;
     let periods = units.saturating_sub(amount / 10) as f64 / amount as f64;
@@ -319,8 +330,8 @@ fn time_by_pace(queue: &CallQueue, ahead: u64, batch_size: u64, others: Competin
         return None;
     }
     let own_pace = queue.pace? / batch_size as f64;
-    // A queue that waits for the limits shares their pace with the other queues, and gets more of it when they end. That does
-    // not apply if its calls mostly wait for earlier writes (`Blocked`).
+    // A queue that waits for the limits shares their pace with the other queues, and gets more of it when
+    // they end. That does not apply if its calls mostly wait for earlier writes (`Blocked`).
     let waits_for_limits = queue.counts[State::Waiting] > queue.counts[State::Blocked];
     let seconds = if waits_for_limits {
         (ahead + others.requests) as f64 / (own_pace + others.pace)
@@ -347,7 +358,8 @@ pub(crate) fn has_long_limit(definition: &Definition) -> bool {
     definition.0.limits.iter().any(|limit| long_period(limit).is_some())
 }
 
-/// Warns if `requests` would use at least half of a quota, and no budget stops this consumer from using all of it.
+/// Warns if `requests` would use at least half of a quota, and no budget stops this consumer from using all
+/// of it.
 fn quota_warning(definition: &Definition, demand: &Demand, consumer: &str, requests: u64) -> Option<String> {
     for limit in &definition.0.limits {
         let Some((amount, period)) = capacity(limit) else { continue };
@@ -367,7 +379,8 @@ fn quota_warning(definition: &Definition, demand: &Demand, consumer: &str, reque
     None
 }
 
-/// Warns if `requests` would use up a window that has neither turns nor a budget to keep room for other calls.
+/// Warns if `requests` would use up a window that has neither turns nor a budget to keep room for other
+/// calls.
 fn used_up_warning(
     definition: &Definition,
     demand: &Demand,

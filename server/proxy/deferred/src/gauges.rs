@@ -20,7 +20,8 @@ pub struct Gauges {
     pending_callbacks: Gauge,
     used_share: Gauge<f64, AtomicU64>,
     is_up: Gauge,
-    /// Which OAuth refreshes wait for an operator because the store may be a copy, as the number of a `RefreshHold`.
+    /// Which OAuth refreshes wait for an operator because the store may be a copy, as the number of a
+    /// `RefreshHold`.
     refreshes_held: Gauge,
     merged: Family<[(&'static str, &'static str); 1], Counter>,
 }
@@ -85,7 +86,8 @@ impl Gauges {
 }
 
 impl Deferred {
-    /// Sets the gauges from the store's status and from `snapshot`, the recent statistics about the stored calls.
+    /// Sets the gauges from the store's status and from `snapshot`, the recent statistics about the stored
+    /// calls.
     pub(crate) fn update_metrics(&self) {
         // The lock also keeps two scrapes from clearing each other's series.
         let snapshot = self.snapshot.lock();
@@ -96,7 +98,8 @@ impl Deferred {
         gauges.oldest_age.clear();
         for (name, backlog) in &snapshot.backlogs {
             let resource = || ("resource", name.clone());
-            // Add instead of setting, because `Waiting` and `Blocked` have the same name, and so share a series.
+            // Add instead of setting, because `Waiting` and `Blocked` have the same name, and so share a
+            // series.
             for state in State::ALL {
                 gauges
                     .calls

@@ -16,7 +16,8 @@ pub struct StoredGrants(pub Store);
 
 struct LockedGrant(GrantLock);
 
-/// Polls for the OAuth tokens that other proxies save, so that this proxy has them in memory if the store goes down.
+/// Polls for the OAuth tokens that other proxies save, so that this proxy has them in memory if the store
+/// goes down.
 pub async fn follow(store: &Store, context: &Context) {
     if !store.is_shared() {
         return;
@@ -27,7 +28,8 @@ pub async fn follow(store: &Store, context: &Context) {
         if let Ok(saved) = store.grants_saved_since(since).await {
             for (saved_at, record) in saved {
                 cache_saved_grant(context, &record);
-                // Advance to at least 1, so that rows without a timestamp (`saved_at` is 0) are read only once.
+                // Advance to at least 1, so that rows without a timestamp (`saved_at` is 0) are read only
+                // once.
                 since = since.max(saved_at).max(1);
             }
         }
@@ -48,8 +50,9 @@ impl GrantTable for StoredGrants {
         matches!(self.0.problem(), Some(Error::Unavailable(_) | Error::Misconfigured(_)))
     }
 
-    /// Returns why the refresh is suspended, or `None` if it may run. A store that may be a restored copy suspends refreshes,
-    /// because its refresh tokens may have been used already. `RefreshHold::Idle` suspends only those of unused tokens.
+    /// Returns why the refresh is suspended, or `None` if it may run. A store that may be a restored copy
+    /// suspends refreshes, because its refresh tokens may have been used already. `RefreshHold::Idle`
+    /// suspends only those of unused tokens.
     fn suspension_reason(&self, trigger: Trigger) -> Option<&'static str> {
         match self.0.refresh_hold() {
             RefreshHold::Idle if trigger == Trigger::Request => None,
@@ -63,7 +66,8 @@ impl GrantTable for StoredGrants {
 
     fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>> {
         Box::pin(async {
-            // The outer error is a failure of the store. The inner one says why the grant cannot be locked, and is passed on.
+            // The outer error is a failure of the store. The inner one says why the grant cannot be locked,
+            // and is passed on.
             let locked = self.0.lock_grant(grant).await.map_err(public_message)?;
             Ok(locked.map(|(lock, record)| (Box::new(LockedGrant(lock)) as Box<dyn LockedRow>, record)))
         })

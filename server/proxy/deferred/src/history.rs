@@ -1,8 +1,9 @@
 //! Decides whether a failure concerns only one call or all calls of its queue.
 //!
-//! A 401, 403, 302 or 503 does not say whether one record or the whole account is the problem, so this module compares calls. A
-//! failure concerns only one call if another call succeeds between two of its attempts. It concerns all calls if several
-//! different calls fail in a row. Rate limit responses are tracked separately from failures.
+//! A 401, 403, 302 or 503 does not say whether one record or the whole account is the problem, so this module
+//! compares calls. A failure concerns only one call if another call succeeds between two of its attempts. It
+//! concerns all calls if several different calls fail in a row. Rate limit responses are tracked separately
+//! from failures.
 //!
 //! The history is only kept in memory. After a restart, a proxy retries a few calls before it decides.
 
@@ -25,7 +26,8 @@ const OUTAGE_FAILURES_MIN: usize = 5;
 pub const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// A few calls that the vendor has failed for this long are taken to be at fault themselves, even without other evidence.
+/// A few calls that the vendor has failed for this long are taken to be at fault themselves, even without
+/// other evidence.
 const OUTAGE_MAX: Duration = Duration::from_secs(3_600);
 
 /// The history is forgotten when the queue has made no attempt for this long.
@@ -37,13 +39,15 @@ const FAILED_CALLS_MAX: usize = 1_000;
 pub struct QueueHistory<Id = CallId> {
     /// The unfinished calls that have failed.
     failed_calls: HashMap<Id, FailedCall>,
-    /// The calls that have failed since the last success, up to [`OUTAGE_FAILURES_MIN`], and when the first of them failed.
+    /// The calls that have failed since the last success, up to [`OUTAGE_FAILURES_MIN`], and when the first
+    /// of them failed.
     failed_in_a_row: HashSet<Id>,
     failing_since: Option<Instant>,
     last_failure: Option<(Instant, Id)>,
     /// Of the successful attempts, the one that was sent last.
     last_success: Option<Success>,
-    /// The latest round of overtaking, in which later calls of a chain are sent before its failing first call.
+    /// The latest round of overtaking, in which later calls of a chain are sent before its failing first
+    /// call.
     overtaking_round: Option<Round>,
     pub throttled_calls: ThrottledCalls<Id>,
     /// The pause that the queue keeps even if it has no call left, and its end.
@@ -57,7 +61,8 @@ pub struct QueueHistory<Id = CallId> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Success {
     sent_at: Instant,
-    /// The time of the success on the store's clock, for comparison with the times at which calls were accepted.
+    /// The time of the success on the store's clock, for comparison with the times at which calls were
+    /// accepted.
     store_time: Millis,
 }
 
@@ -76,12 +81,14 @@ struct FailedCall {
 pub struct FailedAttempt<Id = CallId> {
     pub id: Id,
     pub cause: Cause,
-    /// How likely this kind of failure is to affect other calls too. The history refines this guess into a [`FailureScope`].
+    /// How likely this kind of failure is to affect other calls too. The history refines this guess into a
+    /// [`FailureScope`].
     pub reach: Reach,
-    /// The cause is no guess from the status: a rule of the preset or the route has recognised the vendor's response.
+    /// The cause is no guess from the status: a rule of the preset or the route has recognised the vendor's
+    /// response.
     pub is_by_error_rule: bool,
-    /// The call can wait for another attempt. Otherwise it ends as `unknown` (the vendor may have performed it), whoever is at
-    /// fault.
+    /// The call can wait for another attempt. Otherwise it ends as `unknown` (the vendor may have performed
+    /// it), whoever is at fault.
     pub can_wait: bool,
     /// An earlier failure was blamed on this call.
     pub has_used_tries: bool,
@@ -142,7 +149,8 @@ impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
         self.failed_calls.entry(id).and_modify(|failed_call| failed_call.has_unanswered_attempt = true);
     }
 
-    /// Records a success of an attempt that was sent at `sent_at`. A call that was in flight when others failed proves nothing.
+    /// Records a success of an attempt that was sent at `sent_at`. A call that was in flight when others
+    /// failed proves nothing.
     pub fn record_success(&mut self, sent_at: Instant, store_time: Millis) {
         self.last_success = self.last_success.max(Some(Success { sent_at, store_time }));
         let ends_run_of_failures = self.failing_since.is_some_and(|since| since <= sent_at);
@@ -234,10 +242,11 @@ impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
     /// Whether a `Retry-After` for this call should delay only this call, and not all calls.
     pub fn backs_off_alone(&self, id: Id, are_others_ready: bool) -> bool {
         match self.throttled_calls.first_at(id) {
-            // A success since the first rate limit error of this call shows that the limit does not stop other calls.
+            // A success since the first rate limit error of this call shows that the limit does not stop
+            // other calls.
             Some(time) => self.has_success_since(time),
-            // For a first such error, assume so if another call is ready to test that. But two calls that are throttled without a
-            // success in between suggest a limit on all calls.
+            // For a first such error, assume so if another call is ready to test that. But two calls that are
+            // throttled without a success in between suggest a limit on all calls.
             None => {
                 are_others_ready
                     && self
@@ -248,7 +257,8 @@ impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
         }
     }
 
-    /// Whether the vendor has throttled this call and no call has succeeded since, so that the limit may apply to all calls.
+    /// Whether the vendor has throttled this call and no call has succeeded since, so that the limit may
+    /// apply to all calls.
     pub fn may_throttling_affect_all(&self, id: Id) -> bool {
         self.throttled_calls.first_at(id).is_some_and(|time| !self.has_success_since(time))
     }
@@ -263,8 +273,9 @@ impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
         self.failing_since.map_or(Duration::ZERO, |since| now - since)
     }
 
-    /// Remembers the queue's pause after a write has ended as `unknown`. The store clears the pause of an empty queue. Without this
-    /// copy, writes that arrive one at a time during an outage would all be sent, and end as `unknown` too.
+    /// Remembers the queue's pause after a write has ended as `unknown`. The store clears the pause of an
+    /// empty queue. Without this copy, writes that arrive one at a time during an outage would all be sent,
+    /// and end as `unknown` too.
     pub fn keep_pause(&mut self, pause: &Pause, now: BootInstant) {
         self.kept_pause = Some((pause.clone(), now + pause.lasts));
     }
@@ -286,12 +297,14 @@ impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
         self.last_success.is_some_and(|success| time < success.sent_at)
     }
 
-    /// Whether to blame the call although no success of another call proves its fault. Otherwise a bad call that is alone in its
-    /// queue would be retried forever. The call has failed `failures` times over the time `lasted`.
+    /// Whether to blame the call although no success of another call proves its fault. Otherwise a bad call
+    /// that is alone in its queue would be retried forever. The call has failed `failures` times over the
+    /// time `lasted`.
     fn is_blamed_without_proof(&self, attempt: &FailedAttempt<Id>, failures: u32, lasted: Duration) -> bool {
         let is_alone = attempt.untried == UntriedCalls::None;
         let is_vendor_error = attempt.cause == Cause::Vendor;
-        // If a rule blames the credential for several calls in a row, the account's credits for one product may be spent.
+        // If a rule blames the credential for several calls in a row, the account's credits for one product
+        // may be spent.
         let may_lack_credit = attempt.is_by_error_rule && !is_vendor_error && self.are_all_calls_failing();
         let often_concerns_one_call = attempt.reach == Reach::Unclear;
         if is_alone && often_concerns_one_call && !may_lack_credit {
@@ -308,14 +321,15 @@ impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
         if attempt.is_by_error_rule {
             return false;
         }
-        // This leaves errors such as 401. Blame a leftover call, such as an import's last row, from its third failure if another
-        // call has succeeded since it was stored. The credential is then probably valid.
+        // This leaves errors such as 401. Blame a leftover call, such as an import's last row, from its third
+        // failure if another call has succeeded since it was stored. The credential is then probably valid.
         let has_success_since_stored =
             self.last_success.is_some_and(|success| success.store_time >= attempt.accepted_at);
         is_alone && failures > 2 && has_success_since_stored
     }
 
-    /// Begins or continues a round of overtaking if that is due. Returns whether the next call of the chain goes first.
+    /// Begins or continues a round of overtaking if that is due. Returns whether the next call of the chain
+    /// goes first.
     fn try_overtaking(&mut self, attempt: &FailedAttempt<Id>, failures: u32, now: Instant) -> bool {
         if attempt.is_overtaking {
             return self.overtaking_round.as_mut().is_some_and(|round| round.continues(now));
@@ -446,7 +460,8 @@ mod tests {
         };
         assert_eq!(twice(403), [Undecided, ThisCall]);
         assert_eq!(twice(500), [ThisCall, ThisCall]);
-        // A 401 is never blamed on the call. A 503 is blamed on it after `OUTAGE_MAX`, which is 3,600 attempts of one second.
+        // A 401 is never blamed on the call. A 503 is blamed on it after `OUTAGE_MAX`, which is 3,600
+        // attempts of one second.
         for (status, own_after) in [(401, None), (503, Some(3_600))] {
             let mut queue = CallQueue::new();
             assert_eq!((0..5_000).find(|_| queue.fail(1, status, UntriedCalls::None) == ThisCall), own_after);

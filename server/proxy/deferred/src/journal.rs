@@ -1,6 +1,8 @@
-//! Records in the store that a deferred call is about to be sent, so that a crash cannot cause an unnoticed duplicate.
+//! Records in the store that a deferred call is about to be sent, so that a crash cannot cause an unnoticed
+//! duplicate.
 //!
-//! The proxy's sending code calls these hooks after it has got the permit, and again if the vendor has not performed the call.
+//! The proxy's sending code calls these hooks after it has got the permit, and again if the vendor has not
+//! performed the call.
 
 use std::{iter, sync::Arc, time::Duration};
 
@@ -63,7 +65,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Commits that the vendor has not performed the attempt. Otherwise a crash during the next wait would make the call uncertain.
+    /// Commits that the vendor has not performed the attempt. Otherwise a crash during the next wait would
+    /// make the call uncertain.
     async fn undo(&mut self) -> Result<(), Refusal> {
         let begun = self.attempts().filter(|attempt| attempt.is_begun());
         let undone = join_all(begun.map(|attempt| attempt.put_back(Duration::ZERO))).await;

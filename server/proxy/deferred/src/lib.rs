@@ -1,30 +1,34 @@
 //! Deferred calls: the proxy stores a call, responds with 202, and sends the call when its turn comes.
 //!
-//! [`tollgate_store`] defines *queue*, *chain*, *dead letter*, *hold* and *problem*, and [`tollgate_proxy`] defines *upstream*,
-//! *tenant* and *grant*. This crate adds:
+//! [`tollgate_store`] defines *queue*, *chain*, *dead letter*, *hold* and *problem*, and [`tollgate_proxy`]
+//! defines *upstream*, *tenant* and *grant*. This crate adds:
 //!
-//! * A *try* is an attempt that counts towards the call's retry limit, after which the call ends as a dead letter. Attempts that
-//!   fail because of a rate limit or an outage do not count.
+//! * A *try* is an attempt that counts towards the call's retry limit, after which the call ends as a dead
+//!   letter. Attempts that fail because of a rate limit or an outage do not count.
 //! * A *probe* is a single call that is sent to test whether a failing queue works again.
 //! * A *batch* is one request to the vendor that merges several deferred calls.
 //! * The *viewer* is the sender of a request to the [`api`].
 //!
 //! A call takes these steps:
 //!
-//! 1. [`request`] reads the caller's headers, [`new_call`] gives the call its stored form, and [`accept`] stores it.
-//! 2. [`dispatch`] claims the queues that have work, and [`queue`] keeps the first few calls of each queue waiting for a permit.
-//! 3. [`attempt`] loads a call, [`journal`] commits that it is being sent, [`replay`] sends it, and [`response`] reads the
-//!    result. If [`batch_plan`] has found calls that fit a vendor's batch endpoint, [`merge`] sends them as one request.
-//! 4. [`retry_policy`] decides whether the call finishes or is retried, by the rules in [`consequence`], and tells the queue with a
-//!    [`progress`] message. To tell a bad call from an outage, it compares the queue's calls: see [`history`], [`throttled_calls`]
-//!    and [`overtaking`].
+//! 1. [`request`] reads the caller's headers, [`new_call`] gives the call its stored form, and [`accept`]
+//!    stores it.
+//! 2. [`dispatch`] claims the queues that have work, and [`queue`] keeps the first few calls of each queue
+//!    waiting for a permit.
+//! 3. [`attempt`] loads a call, [`journal`] commits that it is being sent, [`replay`] sends it, and
+//!    [`response`] reads the result. If [`batch_plan`] has found calls that fit a vendor's batch endpoint,
+//!    [`merge`] sends them as one request.
+//! 4. [`retry_policy`] decides whether the call finishes or is retried, by the rules in [`consequence`], and
+//!    tells the queue with a [`progress`] message. To tell a bad call from an outage, it compares the queue's
+//!    calls: see [`history`], [`throttled_calls`] and [`overtaking`].
 //! 5. [`callback`] delivers the result, and [`api`] serves results and operators under `/_calls`.
 //!
-//! [`backlog`] sums up the queues and their [`pauses`]. [`forecast`] estimates when a call will be sent, from the cost of its
-//! queue's requests ([`demand`]), the competing queues ([`competitors`]) and the quota that is left ([`usage`]).
+//! [`backlog`] sums up the queues and their [`pauses`]. [`forecast`] estimates when a call will be sent, from
+//! the cost of its queue's requests ([`demand`]), the competing queues ([`competitors`]) and the quota that
+//! is left ([`usage`]).
 //!
-//! The store also keeps the proxy's OAuth tokens ([`grants`]) and its customers' secrets ([`tenants`]). [`extension`] plugs all
-//! this into the proxy.
+//! The store also keeps the proxy's OAuth tokens ([`grants`]) and its customers' secrets ([`tenants`]).
+//! [`extension`] plugs all this into the proxy.
 
 mod accept;
 mod api;
@@ -141,7 +145,8 @@ impl Deferred {
         }
     }
 
-    /// Announces a new call to the queue's task, or to the loop that claims queues if this proxy is not sending that queue.
+    /// Announces a new call to the queue's task, or to the loop that claims queues if this proxy is not
+    /// sending that queue.
     fn wake(&self, queue: QueueId) {
         match self.queues.lock().get(&queue) {
             Some(has_new_calls) => has_new_calls.notify_one(),
@@ -150,7 +155,8 @@ impl Deferred {
     }
 }
 
-/// The refusal for an error of the store. It leaves out the cause, which may name hosts and users of the database.
+/// The refusal for an error of the store. It leaves out the cause, which may name hosts and users of the
+/// database.
 fn store_error(error: Error) -> Refusal {
     match error {
         Error::Full => Refusal::unavailable(Reason::StoreFull, error.to_string()),

@@ -1,7 +1,8 @@
-//! Reads from a resource's definition how large each limit is, and how much of it a consumer may use. Forecasts build on this.
+//! Reads from a resource's definition how large each limit is, and how much of it a consumer may use.
+//! Forecasts build on this.
 //!
-//! For example, a limit of 1,000 calls a day for each API key gives 2,000 calls with two keys. A consumer whose budget has a
-//! ceiling of 25% may use 500 of those calls.
+//! For example, a limit of 1,000 calls a day for each API key gives 2,000 calls with two keys. A consumer
+//! whose budget has a ceiling of 25% may use 500 of those calls.
 
 use std::time::Duration;
 
@@ -55,7 +56,8 @@ pub fn budget_of<'d>(definition: &'d Definition, consumer: &str) -> Option<&'d B
     named.or_else(|| budgets.iter().find(|budget| budget.unbudgeted))
 }
 
-/// The share of a limit that the budgets leave to a consumer: at most its own budget's ceiling, and none of the others' reserves.
+/// The share of a limit that the budgets leave to a consumer: at most its own budget's ceiling, and none of
+/// the others' reserves.
 pub fn usable_percent(definition: &Definition, limit: &Limit, consumer: &str) -> u64 {
     let own = budget_of(definition, consumer);
     let mut ceiling = 100;

@@ -1,16 +1,18 @@
-//! Merges deferred calls into one request to a vendor's batch endpoint, sends it, and stores the next state of each call.
+//! Merges deferred calls into one request to a vendor's batch endpoint, sends it, and stores the next state
+//! of each call.
 //!
 //! The calls of a batch are its *members*. If the batch fails as a whole, all members go back to their queue.
-//! Otherwise the response is split, and each member gets its own part. A member that the response does not mention is
-//! *unaccounted*.
+//! Otherwise the response is split, and each member gets its own part. A member that the response does not
+//! mention is *unaccounted*.
 //!
-//! The type [`Attempt`] is the store's handle for changing a member's state during an attempt, whereas [`BatchAttempt`] only describes how the vendor responded to the whole batch.
+//! The type [`Attempt`] is the store's handle for changing a member's state during an attempt, whereas
+//! [`BatchAttempt`] only describes how the vendor responded to the whole batch.
 //!
-//! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which tells the queue how
-//! to continue.
+//! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which
+//! tells the queue how to continue.
 //!
-//! **Invariant:** a call's data is sent only after that call has been committed as `sending`. No step needs to be atomic across
-//! the batch, so a crash is recovered call by call.
+//! **Invariant:** a call's data is sent only after that call has been committed as `sending`. No step needs
+//! to be atomic across the batch, so a crash is recovered call by call.
 
 use std::time::Duration;
 
@@ -34,10 +36,11 @@ use crate::{
     sent_request::SentRequest,
 };
 
-/// Sends `first` in one batch with as many of the `others` as fit. The rest keep waiting. If no batch can be built,
-/// sends `first` alone.
+/// Sends `first` in one batch with as many of the `others` as fit. The rest keep waiting. If no batch can be
+/// built, sends `first` alone.
 pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCall>) -> Progress {
-    // The first call decides the rule for merging. If any step fails, that call is sent alone and reports its own error.
+    // The first call decides the rule for merging. If any step fails, that call is sent alone and reports its
+    // own error.
     let Ok(LoadedRequest { head, body, token }) = first.request.clone() else {
         return replayer.replay(first).await;
     };
@@ -85,8 +88,9 @@ fn fill_batch(batch: &mut Batch<'_>, rule: &MergeRule, candidates: Vec<LoadedCal
     added
 }
 
-/// The URI at the proxy for the vendor's `batch_path`. It keeps the part of the single call's URI that selects the upstream.
-/// For example, `/crm/acme/contacts/7` and the batch path `/contacts/batch` give `/crm/acme/contacts/batch`.
+/// The URI at the proxy for the vendor's `batch_path`. It keeps the part of the single call's URI that
+/// selects the upstream. For example, `/crm/acme/contacts/7` and the batch path `/contacts/batch` give
+/// `/crm/acme/contacts/batch`.
 fn batch_uri(single_uri: &str, single: &Call, batch_path: &str) -> Option<String> {
     let origin_path = single.instance.origin.path();
     let below_origin = single.head.target.path().strip_prefix(origin_path)?;
@@ -94,8 +98,8 @@ fn batch_uri(single_uri: &str, single: &Call, batch_path: &str) -> Option<String
     Some(format!("{upstream_prefix}{}", &batch_path[origin_path.len()..]))
 }
 
-/// Requeues the calls of a batch that the proxy has refused to send. If the error is permanent, the calls are sent unbatched,
-/// because an error of the batch must not fail a call that may be valid.
+/// Requeues the calls of a batch that the proxy has refused to send. If the error is permanent, the calls are
+/// sent unbatched, because an error of the batch must not fail a call that may be valid.
 async fn requeue_unsent(replayer: &Replayer, mut members: Vec<&mut Attempt>, refusal: &Refusal) -> Progress {
     match replayer.retry_policy().decide_unsent(refusal) {
         Decision { next: NextState::Wait(delay), progress } => {
@@ -155,8 +159,8 @@ async fn store_results(
             put_back(replayer, members, delay).await;
             Progress::Retry(delay)
         }
-        // The vendor or the credential has failed, so other calls would probably fail too. The queue tests that with a few single
-        // calls (probes), and takes the pause if they fail.
+        // The vendor or the credential has failed, so other calls would probably fail too. The queue tests
+        // that with a few single calls (probes), and takes the pause if they fail.
         BatchConsequence::NotPerformed { send_unbatched } => {
             sent.log_and_finish();
             if send_unbatched {
@@ -165,8 +169,8 @@ async fn store_results(
             put_back(replayer, members, Duration::ZERO).await;
             Progress::NeedsProbes(pause)
         }
-        // The vendor has rejected some records without saying which. Smaller batches narrow them down. No call has finished,
-        // but the vendor works, so the queue counts as having advanced.
+        // The vendor has rejected some records without saying which. Smaller batches narrow them down. No
+        // call has finished, but the vendor works, so the queue counts as having advanced.
         BatchConsequence::Halve => {
             sent.log_and_finish();
             replayer.history.lock().saved_requests -= 1;
@@ -256,7 +260,8 @@ fn halve(members: &mut [&mut Attempt]) {
     }
 }
 
-/// Stores one call's next state, from its `part` of the batch response. `unknown` is stored only if the call ends as unknown.
+/// Stores one call's next state, from its `part` of the batch response. `unknown` is stored only if the call
+/// ends as unknown.
 async fn store_part(replayer: &Replayer, member: &mut Attempt, part: Part, unknown: &Outcome) {
     let gauges = &replayer.deferred.gauges;
     match part {
@@ -271,7 +276,8 @@ async fn store_part(replayer: &Replayer, member: &mut Attempt, part: Part, unkno
             gauges.count_merged("unknown");
             replayer.store_next_state(member, NextState::Finish(State::Unknown), unknown, &[]).await;
         }
-        // Sending the call again is safe: the vendor has rejected it, or it is repeatable. Alone, it gets a response of its own.
+        // Sending the call again is safe: the vendor has rejected it, or it is repeatable. Alone, it gets a
+        // response of its own.
         Part::Rejected | Part::Unaccounted => {
             member.may_have_been_performed |= part == Part::Unaccounted;
             member.batch = None;

@@ -1,4 +1,5 @@
-//! Converts an incoming call into the store's `NewCall`, and builds the error responses for calls that could not be stored.
+//! Converts an incoming call into the store's `NewCall`, and builds the error responses for calls that could
+//! not be stored.
 //!
 //! A `Demand` is the cost of a request, and a `BatchPlan` says how to merge a call into a batch call.
 
@@ -59,8 +60,8 @@ pub async fn new_call(
         idempotency_scope: idempotency_scope(call),
         inherits_keys: inherits,
         credential_hash: credential_hash_without_subject(call),
-        // The next three fields let an import that runs again replace an earlier call, take over its idempotency key, or
-        // overwrite its data. Only `POST /_calls` sets them.
+        // The next three fields let an import that runs again replace an earlier call, take over its
+        // idempotency key, or overwrite its data. Only `POST /_calls` sets them.
         replaces_failed: false,
         takes_key_from: None,
         overwrites: false,
@@ -82,8 +83,8 @@ fn idempotency_scope(call: &Call) -> String {
     format!("{}\n{}", named_subject(call), call.head.key.as_deref().unwrap_or(""))
 }
 
-/// The hash of the caller's credential if the call names no user. It lets the store notice that another user reuses an
-/// idempotency key.
+/// The hash of the caller's credential if the call names no user. It lets the store notice that another user
+/// reuses an idempotency key.
 fn credential_hash_without_subject(call: &Call) -> Option<String> {
     if named_subject(call).is_empty() { call.own_credential() } else { None }
 }
@@ -95,7 +96,8 @@ pub fn team(bearer: &Bearer) -> Result<&str, Refusal> {
     bearer.team().ok_or_else(too_old)
 }
 
-/// Rejects invalid labels while the caller can still see the error. The cluster would only reject them when the call is sent.
+/// Rejects invalid labels while the caller can still see the error. The cluster would only reject them when
+/// the call is sent.
 fn check_labels(call: &Call) -> Result<(), Refusal> {
     let labels = &call.params.labels;
     for (name, value) in [("Consumer", stored_consumer(call)), ("Subject", &labels.subject)] {
@@ -107,7 +109,8 @@ fn check_labels(call: &Call) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The consumer under which the call is stored. An import keeps its name, even if its permits use its token's consumer.
+/// The consumer under which the call is stored. An import keeps its name, even if its permits use its token's
+/// consumer.
 fn stored_consumer(call: &Call) -> &String {
     call.head.consumer.as_ref().unwrap_or(&call.params.labels.consumer)
 }
@@ -128,8 +131,8 @@ fn queue_labels(call: &Call) -> Result<QueueLabels, Refusal> {
 }
 
 /// Computes the hash by which the store splits calls into separate queues, so that a stuck call does not
-/// delay unrelated calls. It covers the values that select a limit, the vendor credential, the Tollgate token and the batch
-/// endpoint.
+/// delay unrelated calls. It covers the values that select a limit, the vendor credential, the Tollgate token
+/// and the batch endpoint.
 fn partition(call: &Call, batch_plan: Option<&BatchPlan>, hash_key: &Key) -> i64 {
     let labels = &call.params.labels;
     let credential = call.own_credential().unwrap_or_default();
@@ -171,7 +174,8 @@ pub fn not_stored(error: Error) -> Refusal {
     refusal
 }
 
-/// The error for a full store. Its status is 429, because HTTP clients retry that status, and a backlog shrinks by itself.
+/// The error for a full store. Its status is 429, because HTTP clients retry that status, and a backlog
+/// shrinks by itself.
 pub fn full(bound: CapacityLimit) -> Refusal {
     // Gives "1.5 MiB", but "2 MiB" instead of "2.0 MiB".
     let mebibytes = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)).replace(".0 ", " ");

@@ -3,8 +3,9 @@
 //! One bad call would block its
 //! chain forever, and only sending another call can show whether the vendor works.
 //!
-//! In a *round*, the next calls are tried one after another. If one succeeds, the overtaken calls fail permanently. That is a
-//! mistake if an outage has ended at just that moment, so rounds are rare, and the first round is short.
+//! In a *round*, the next calls are tried one after another. If one succeeds, the overtaken calls fail
+//! permanently. That is a mistake if an outage has ended at just that moment, so rounds are rare, and the
+//! first round is short.
 
 use std::time::Duration;
 
@@ -17,13 +18,15 @@ const ROUND_EVERY: u32 = 10;
 /// The number of calls in the first round. No round stops before it has tried this many.
 const CALLS_MIN: usize = 5;
 
-/// Each round may try this many times the calls of the one before: 5, 25, 125. Bad rows of an import are often adjacent.
+/// Each round may try this many times the calls of the one before: 5, 25, 125. Bad rows of an import are
+/// often adjacent.
 const GROWTH: usize = 5;
 
 /// A round ends after this time, once it has tried `CALLS_MIN` calls.
 const LASTS_MAX: Duration = Duration::from_secs(10);
 
-/// The progress of one round. `calls` counts the calls that have failed in it, including the chain's first call.
+/// The progress of one round. `calls` counts the calls that have failed in it, including the chain's first
+/// call.
 #[derive(Clone, Copy)]
 pub struct Round {
     began: Instant,
@@ -34,8 +37,8 @@ pub struct Round {
 impl Round {
     /// Whether the first call of a chain begins a round after this many failures.
     pub fn is_due(failures: u32, cause: Cause, reach: Reach) -> bool {
-        // Begin early, at these failure counts, after a credential error or an error that often concerns only one call, such as
-        // 500.
+        // Begin early, at these failure counts, after a credential error or an error that often concerns only
+        // one call, such as 500.
         let first_rounds: &[u32] = match (cause, reach) {
             (Cause::Credential, _) => &[2, 7],
             (_, Reach::Unclear) => &[5, 8],

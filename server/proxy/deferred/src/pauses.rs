@@ -7,7 +7,8 @@ use tollgate_proxy::Reason;
 use tollgate_proxy_api::Problem;
 use tollgate_store::CallQueue;
 
-/// The [hold](tollgate_store::CallQueue::hold) of a queue after the vendor's response to a batch has omitted most of the batch's calls.
+/// The [hold](tollgate_store::CallQueue::hold) of a queue after the vendor's response to a batch has omitted
+/// most of the batch's calls.
 pub const UNACCOUNTED: &str = "UNACCOUNTED";
 
 /// Whether a queue with this problem only waits for a limit.

@@ -8,14 +8,15 @@ use tollgate_store::Pause;
 pub enum Progress {
     /// The call has its permit.
     Granted,
-    /// The queue has advanced: the call has its final state, or its batch was answered and has been split or halved.
+    /// The queue has advanced: the call has its final state, or its batch was answered and has been split or
+    /// halved.
     Advanced,
     /// The vendor has responded, and the call is due again after this time.
     Retry(Duration),
     /// The request has ended without showing whether the queue works, usually because it was not sent.
     Inconclusive,
-    /// The call has failed, and other calls would probably fail too. The queue tests that with a few single calls, and takes this
-    /// pause if they fail.
+    /// The call has failed, and other calls would probably fail too. The queue tests that with a few single
+    /// calls, and takes this pause if they fail.
     NeedsProbes(Pause),
     /// The call has failed, and the next call of its chain goes first.
     SteppedAside,

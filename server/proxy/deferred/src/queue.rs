@@ -1,6 +1,7 @@
 //! The task that sends the calls of one queue.
 //!
-//! A proxy claims a queue in the store, spawns a task for each request, and releases the queue when it is idle or must pause.
+//! A proxy claims a queue in the store, spawns a task for each request, and releases the queue when it is
+//! idle or must pause.
 //!
 //! A *request* carries one call, or a batch of merged calls.
 
@@ -39,8 +40,8 @@ use crate::{
 /// This module's former path, which users' log filters name.
 const LOG_TARGET: &str = "tollgate_deferred::line";
 
-/// The cap on calls in flight starts at `IN_FLIGHT_INITIAL`, and grows by one with each finished call up to `IN_FLIGHT_MAX`. There
-/// is a cap because a crash leaves the outcome of all calls in flight unknown.
+/// The cap on calls in flight starts at `IN_FLIGHT_INITIAL`, and grows by one with each finished call up to
+/// `IN_FLIGHT_MAX`. There is a cap because a crash leaves the outcome of all calls in flight unknown.
 const IN_FLIGHT_INITIAL: usize = 64;
 const IN_FLIGHT_MAX: usize = 512;
 
@@ -49,7 +50,8 @@ const PROBES_MAX: usize = 3;
 
 /// How many calls are read at a time to choose a probe. The call with the fewest attempts is chosen.
 const PROBE_CANDIDATES: usize = 200;
-/// A penalty on the attempts of a candidate that is not safe to repeat, because a failed probe could leave it `unknown`.
+/// A penalty on the attempts of a candidate that is not safe to repeat, because a failed probe could leave it
+/// `unknown`.
 const UNSAFE_PROBE_PENALTY: u64 = 3;
 
 /// The shortest time between two reads that found no work, however many calls arrive.
@@ -156,13 +158,15 @@ fn warn_of_new_problem(queue: &CallQueue, pause: &Pause) {
 }
 
 impl QueueSender<'_> {
-    /// Starts calls and handles their progress until the queue must be released. Returns the pause that the queue then gets.
+    /// Starts calls and handles their progress until the queue must be released. Returns the pause that the
+    /// queue then gets.
     async fn run(
         &mut self,
         mut messages: mpsc::UnboundedReceiver<(CallId, Progress)>,
         has_new_calls: &Notify,
     ) -> Option<Pause> {
-        // The store forgets the pause of a queue that becomes empty. If that has happened, restore the pause from memory.
+        // The store forgets the pause of a queue that becomes empty. If that has happened, restore the pause
+        // from memory.
         if let Some(pause) = self.history.lock().remaining_pause(BootInstant::now())
             && self.queue.problem.is_empty()
         {
@@ -236,8 +240,8 @@ impl QueueSender<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Groups the `ready` calls into at most `room` requests, and spawns a task for each request. `has_more` means that the store
-    /// may have further calls ready.
+    /// Groups the `ready` calls into at most `room` requests, and spawns a task for each request. `has_more`
+    /// means that the store may have further calls ready.
     fn spawn_requests(&mut self, ready: Vec<ReadyCall>, has_more: bool, room: usize, is_probe: bool) {
         let are_others_ready = self.started_calls.len() + ready.len() > 1;
         let problem_age = self.problem_age();
@@ -270,7 +274,8 @@ impl QueueSender<'_> {
 
     /// How many calls to read from the store in order to start `room` requests.
     fn calls_to_read(&self, room: usize, is_probe: bool) -> usize {
-        // Read more calls than there is room for, because the store may still list calls that have already been started.
+        // Read more calls than there is room for, because the store may still list calls that have already
+        // been started.
         match self.batch_size {
             _ if is_probe => PROBE_CANDIDATES,
             1 => self.waiting.count() + self.in_flight.len().min(WAITING_MAX) + room,
@@ -279,8 +284,8 @@ impl QueueSender<'_> {
         }
     }
 
-    /// Moves calls that have not failed to the front. Only their results can show whether a failure affects all calls, or close
-    /// an open circuit breaker.
+    /// Moves calls that have not failed to the front. Only their results can show whether a failure affects
+    /// all calls, or close an open circuit breaker.
     fn prefer_untried(&self, ready: &mut Vec<ReadyCall>) {
         let history = self.history.lock();
         let now = Instant::now();
@@ -289,8 +294,8 @@ impl QueueSender<'_> {
             let has_failed = has_failure_since_success && history.has_failed(call.id);
             has_failed || history.throttled_calls.goes_last(call.id, now)
         });
-        // If no call has succeeded since a call was rate-limited, a second `Retry-After` for it could delay all calls. So leave
-        // it out as long as another call can test the limit.
+        // If no call has succeeded since a call was rate-limited, a second `Retry-After` for it could delay
+        // all calls. So leave it out as long as another call can test the limit.
         let can_test_limit = |id: CallId| !history.may_throttling_affect_all(id);
         let mut ids = ready.iter().map(|call| call.id).chain(self.started_calls.keys().copied());
         if ids.any(can_test_limit) {
@@ -298,8 +303,8 @@ impl QueueSender<'_> {
         }
     }
 
-    /// Chooses the oldest call that has failed, and then calls from the start, the end and the middle of the queue in turn. The queue may
-    /// have calls for several endpoints, of which only some fail.
+    /// Chooses the oldest call that has failed, and then calls from the start, the end and the middle of the
+    /// queue in turn. The queue may have calls for several endpoints, of which only some fail.
     async fn choose_probe(&mut self, front: Vec<ReadyCall>) -> Option<ReadyCall> {
         // A write that was moved ahead of a failing write is already meant as a test.
         if let Some(call) = front.iter().find(|call| call.is_overtaking) {
@@ -374,8 +379,8 @@ impl QueueSender<'_> {
             }
             // A call steps aside if it has failed and lets the next of its ordered writes go first.
             Progress::Inconclusive | Progress::SteppedAside => false,
-            // Release the queue with a pause of zero. That stops the calls that wait for a permit, and the next claim starts
-            // probing.
+            // Release the queue with a pause of zero. That stops the calls that wait for a permit, and the
+            // next claim starts probing.
             Progress::NeedsProbes(pause) if !self.has_sent_probe => {
                 return ControlFlow::Break(Pause { lasts: Duration::ZERO, ..pause });
             }
@@ -427,8 +432,8 @@ impl QueueSender<'_> {
     }
 }
 
-/// Where to look for a probe besides the front of the queue, as a fraction from 0.0 at its start to 1.0 at its end. Successive
-/// probes come from the front only (`None`), from the end, and from a random place.
+/// Where to look for a probe besides the front of the queue, as a fraction from 0.0 at its start to 1.0 at
+/// its end. Successive probes come from the front only (`None`), from the end, and from a random place.
 fn probe_position(probe_number: usize) -> Option<f64> {
     match probe_number % 3 {
         1 => None,

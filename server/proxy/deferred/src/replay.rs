@@ -1,9 +1,11 @@
 //! Makes one attempt of a stored call, and stores the call's next state.
 //!
-//! To *replay* a call is to rebuild its request, and send it through the same code as a *direct* call, which is not deferred. Even its first attempt is a replay.
+//! To *replay* a call is to rebuild its request, and send it through the same code as a *direct* call, which
+//! is not deferred. Even its first attempt is a replay.
 //!
-//! An attempt has three results: the call's `NextState`, the `Outcome` that is stored for the caller, and the `Progress` that
-//! is reported to the queue. A failed write may *step aside*: it lets the next write go first, which would otherwise wait for it.
+//! An attempt has three results: the call's `NextState`, the `Outcome` that is stored for the caller, and the
+//! `Progress` that is reported to the queue. A failed write may *step aside*: it lets the next write go
+//! first, which would otherwise wait for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,12 +40,12 @@ use crate::{
     upstreams::QueueUpstreams,
 };
 
-/// How long a call waits for its permit before its queue is released. It is longer than the cluster's default `ageing`, the wait
-/// after which a queued request gains priority.
+/// How long a call waits for its permit before its queue is released. It is longer than the cluster's default
+/// `ageing`, the wait after which a queued request gains priority.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// A call joins the cluster's queue only if a limit has room within this time. A longer wait would age the call, which could then
-/// go before a more urgent one.
+/// A call joins the cluster's queue only if a limit has room within this time. A longer wait would age the
+/// call, which could then go before a more urgent one.
 const TIME_TO_PERMIT_MAX: Duration = Duration::from_secs(12);
 
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -85,7 +87,8 @@ impl Replayer {
         }
     }
 
-    /// Creates the hooks that record a request in the store. An `Attempt` is the handle that changes one stored call.
+    /// Creates the hooks that record a request in the store. An `Attempt` is the handle that changes one
+    /// stored call.
     pub fn journal(&self, attempt: Attempt, rest_of_batch: Vec<Attempt>) -> Journal {
         Journal {
             attempt,
@@ -144,8 +147,8 @@ impl Replayer {
             Err(refusal) => Err(refusal),
         };
 
-        // Classify the result. An error without a `failure` means that the proxy has not sent the request. A redirect was
-        // classified already, before the proxy rewrote its `Location`.
+        // Classify the result. An error without a `failure` means that the proxy has not sent the request. A
+        // redirect was classified already, before the proxy rewrote its `Location`.
         let judgement = match (&failure, &answer) {
             (Some(failure), _) => failure.judgement.clone(),
             (None, Ok(received)) => redirect_judgement.unwrap_or_else(|| received.judge(&call)),
@@ -154,7 +157,8 @@ impl Replayer {
                 return Err(refusal.clone());
             }
         };
-        // Count the request in the queue's statistics only if the attempt has *begun*: the call may be stored as `sending`.
+        // Count the request in the queue's statistics only if the attempt has *begun*: the call may be stored
+        // as `sending`.
         journal.attempt.counts_request = journal.attempt.is_begun();
         Ok(SentRequest { call, log_entry, arrived, failure, judgement, answer })
     }
@@ -164,14 +168,16 @@ impl Replayer {
         if sent.call.history.holds_slots() {
             self.history.lock().record_unanswered_attempt(self.call.id);
         }
-        // Keep the call out of future batches unless it was only rate-limited, because its error could fail a whole batch.
+        // Keep the call out of future batches unless it was only rate-limited, because its error could fail a
+        // whole batch.
         if sent.judgement.verdict.cause != Cause::Limit {
             attempt.batch = None;
         }
         attempt.may_have_been_performed |= sent.judgement.verdict.performed == Performed::Unknown;
     }
 
-    /// Begins the history of `call` with one entry that sums up its earlier attempts, because each attempt builds a new `Call`.
+    /// Begins the history of `call` with one entry that sums up its earlier attempts, because each attempt
+    /// builds a new `Call`.
     fn recall_earlier_attempts(&self, call: &mut Call, attempt: &Attempt) {
         let queue = self.history.lock();
         let performed = if attempt.may_have_been_performed { Performed::Unknown } else { Performed::No };
@@ -224,10 +230,11 @@ impl Replayer {
         }
     }
 
-    /// Stores the call's next state, and returns the state that was applied: `StepAside` becomes `Wait` if no later write can go
-    /// first.
+    /// Stores the call's next state, and returns the state that was applied: `StepAside` becomes `Wait` if no
+    /// later write can go first.
     ///
-    /// Retries until the store works again, because only this process knows whether the vendor has performed the call.
+    /// Retries until the store works again, because only this process knows whether the vendor has performed
+    /// the call.
     pub async fn store_next_state(
         &self,
         attempt: &mut Attempt,

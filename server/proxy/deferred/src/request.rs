@@ -37,8 +37,8 @@ pub(crate) struct CallbackUrl {
 }
 
 impl Deferral {
-    /// Returns `None` for a call that is to be sent now. Gives a deferred call low priority, unless it has one. `deferred` is
-    /// `None` if the proxy has no store.
+    /// Returns `None` for a call that is to be sent now. Gives a deferred call low priority, unless it has
+    /// one. `deferred` is `None` if the proxy has no store.
     pub fn read(
         deferred: Option<&Deferred>,
         admitted: &mut AdmittedRequest,
@@ -75,17 +75,20 @@ impl Deferral {
         })))
     }
 
-    /// Identifies the call's chain: calls with the same hash are sent one at a time, in order. `None` if the call is unordered.
+    /// Identifies the call's chain: calls with the same hash are sent one at a time, in order. `None` if the
+    /// call is unordered.
     ///
-    /// By default, the writes of one subject to one path form a chain. Reads, calls that create a record and calls with metered
-    /// usage are unordered. The route or the `Tollgate-Order` header can override this.
+    /// By default, the writes of one subject to one path form a chain. Reads, calls that create a record and
+    /// calls with metered usage are unordered. The route or the `Tollgate-Order` header can override this.
     pub(crate) fn chain(&self, call: &Call, team: &str, store_key: &Key) -> Option<i64> {
         let params = &call.params;
-        // `records` has the ids of the records that the call changes. Routes use the id `new` for one that does not exist yet.
+        // `records` has the ids of the records that the call changes. Routes use the id `new` for one that
+        // does not exist yet.
         let creates =
             call.head.method == Method::POST && params.records.iter().flatten().any(|id| id == "new");
         let is_ordered_by_default = !(call.only_reads() || creates || params.usage.is_some());
-        // The first word keeps a named group apart from a path with the same text. A named group covers all subjects.
+        // The first word keeps a named group apart from a path with the same text. A named group covers all
+        // subjects.
         let by_path = ["path", named_subject(call), call.head.target.path()];
         let group = match self.order.as_deref() {
             None if params.route.ordered.unwrap_or(is_ordered_by_default) => by_path,
@@ -98,12 +101,12 @@ impl Deferral {
         Some(store_key.hash(&values.map(str::as_bytes).collect::<Vec<_>>()))
     }
 
-    /// Builds the request head for the store. The consumer and priority become headers, so that a new configuration cannot change
-    /// them.
+    /// Builds the request head for the store. The consumer and priority become headers, so that a new
+    /// configuration cannot change them.
     pub(crate) fn into_head(self, call: &Call, labels: &QueueLabels) -> Head {
         let mut headers = self.headers;
-        // Drop the transport headers, and the Tollgate token, which is stored separately. Without `accept-encoding`, the response
-        // is not compressed, so any client can read it later.
+        // Drop the transport headers, and the Tollgate token, which is stored separately. Without
+        // `accept-encoding`, the response is not compressed, so any client can read it later.
         for name in ["accept-encoding", "content-length", "transfer-encoding", "expect", "tollgate-token"] {
             headers.remove(name);
         }
@@ -146,8 +149,8 @@ fn check_callback(deferred: &Deferred, url: &str) -> Result<CallbackUrl, Refusal
 
 fn read_order(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let order = short_header(headers, "Tollgate-Order")?;
-    // Reject words like `false`. They would be read as the name of an ordered group, so `Tollgate-Order: false` would order
-    // the calls.
+    // Reject words like `false`. They would be read as the name of an ordered group, so
+    // `Tollgate-Order: false` would order the calls.
     if order.as_ref().is_some_and(|name| BOOLEAN_WORDS.iter().any(|word| name.eq_ignore_ascii_case(word))) {
         return Err(Refusal::invalid(
             "Tollgate-Order: must be `path`, `none`, or a name such as `contact-4711`",
@@ -156,8 +159,8 @@ fn read_order(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     Ok(order)
 }
 
-/// The call's subject (the vendor's user), or "" if the proxy has only derived a subject from the credential. A derived subject
-/// does not identify a user, because the credential can change between two calls.
+/// The call's subject (the vendor's user), or "" if the proxy has only derived a subject from the credential.
+/// A derived subject does not identify a user, because the credential can change between two calls.
 pub(crate) fn named_subject(call: &Call) -> &str {
     let subject = &call.params.labels.subject;
     // The derived subject is `proxy` for the proxy's credential, and `credential-HASH` for the caller's.
@@ -198,7 +201,8 @@ pub(crate) fn from_pairs(pairs: &[(String, impl std::ops::Deref<Target = Vec<u8>
     headers
 }
 
-/// A header's value as UTF-8, or else as Latin-1, which some HTTP libraries send. No byte is lost, so different keys stay different.
+/// A header's value as UTF-8, or else as Latin-1, which some HTTP libraries send. No byte is lost, so
+/// different keys stay different.
 fn as_text(value: &[u8]) -> String {
     str::from_utf8(value).map_or_else(|_| value.iter().copied().map(char::from).collect(), str::to_owned)
 }

@@ -31,7 +31,8 @@ pub struct BufferedResponse<'d> {
 }
 
 impl<'d> BufferedResponse<'d> {
-    /// Reads the whole response. If the body turns out to be large, waits until few enough other large responses are in memory.
+    /// Reads the whole response. If the body turns out to be large, waits until few enough other large
+    /// responses are in memory.
     pub async fn read(response: Response<Body>, deferred: &'d Deferred) -> BufferedResponse<'d> {
         let (mut head, mut body) = response.into_parts();
         head.headers.remove(header::CONTENT_LENGTH);
@@ -57,7 +58,8 @@ impl<'d> BufferedResponse<'d> {
         BufferedResponse { head, body, body_error, _memory_guard: memory_guard }
     }
 
-    /// Decides from the whole response whether the vendor has performed the call. The sending code may have seen only its start.
+    /// Decides from the whole response whether the vendor has performed the call. The sending code may have
+    /// seen only its start.
     pub fn judge(&self, call: &Call) -> Judgement {
         call.judge(self.head.status, &self.head.headers, self.decoded().as_deref())
     }
@@ -70,8 +72,8 @@ impl<'d> BufferedResponse<'d> {
         Coding::of(&self.head.headers)?.decode(&self.body, BODY_BYTES_MAX)
     }
 
-    /// Builds the result that is stored for the call, with a one-queue error message. `records` is set if the vendor has rejected
-    /// records of a batch write.
+    /// Builds the result that is stored for the call, with a one-queue error message. `records` is set if the
+    /// vendor has rejected records of a batch write.
     pub fn outcome(&self, judgement: &Judgement) -> Outcome {
         let Judgement { verdict, records, .. } = judgement;
         let message = self.error_message(judgement);

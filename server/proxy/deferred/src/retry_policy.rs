@@ -1,4 +1,5 @@
-//! Decides what happens to a deferred call after an attempt: its next state, its retry delay, and whether its queue pauses.
+//! Decides what happens to a deferred call after an attempt: its next state, its retry delay, and whether its
+//! queue pauses.
 //!
 //! This module updates the queue's history of successes and
 //! failures, lets [consequence](crate::consequence) choose the action, and computes the delays.
@@ -29,7 +30,8 @@ const RESUME_BEFORE_PERMIT: Duration = Duration::from_secs(5);
 /// The longest pause while the cluster is unavailable or has paused the resource.
 const CLUSTER_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The longest delay for a call in an overflow queue (see `is_overflow_queue`) after a refusal that concerns only some calls.
+/// The longest delay for a call in an overflow queue (see `is_overflow_queue`) after a refusal that concerns
+/// only some calls.
 const OVERFLOW_QUEUE_DELAY_MAX: Duration = Duration::from_secs(600);
 
 /// The cap on a vendor's `Retry-After` that delays only one call.
@@ -56,7 +58,8 @@ pub struct RetryPolicy<'a> {
     pub problem_age: Duration,
 }
 
-/// What to do with a call and with its queue. For a call that was sent, this is its [`Consequence`] with the delays filled in.
+/// What to do with a call and with its queue. For a call that was sent, this is its [`Consequence`] with the
+/// delays filled in.
 pub struct Decision {
     pub next: NextState,
     /// Tells the queue whether to continue, to probe with other calls, or to pause.
@@ -68,15 +71,16 @@ pub enum NextState {
     Finish(State),
     /// The call waits again for at least this long.
     Wait(Duration),
-    /// The next call of the chain goes first, if there is one. Otherwise the call waits. The next call's result shows whether
-    /// only this call fails.
+    /// The next call of the chain goes first, if there is one. Otherwise the call waits. The next call's
+    /// result shows whether only this call fails.
     StepAside {
         /// Whether the next call may only go first if it is safe to repeat.
         needs_repeatable: bool,
     },
 }
 
-/// An attempt, with the proxy's classification of its result: whether the vendor has performed the call, and why it has failed.
+/// An attempt, with the proxy's classification of its result: whether the vendor has performed the call, and
+/// why it has failed.
 pub struct ClassifiedAttempt<'a> {
     pub call: &'a Call,
     pub judgement: &'a Judgement,
@@ -102,8 +106,8 @@ impl Decision {
 }
 
 impl ClassifiedAttempt<'_> {
-    /// Collects the inputs for the decision. `is_throttled_alone` means that another call has succeeded since this call was
-    /// rate-limited.
+    /// Collects the inputs for the decision. `is_throttled_alone` means that another call has succeeded since
+    /// this call was rate-limited.
     fn facts(&self, tries: u32, is_throttled_alone: bool) -> AttemptFacts {
         let report = &self.judgement.report;
         // `is_inferred` means that only the wording or the headers of the error suggest a rate limit.
@@ -137,14 +141,16 @@ impl RetryPolicy<'_> {
     pub fn decide_unsent(&self, refusal: &Refusal) -> Decision {
         let was_stored_with_token = !self.labels.team.is_empty();
         match refusal.reason {
-            // In the first two cases, other calls of the queue can still get permits, so the queue does not pause.
+            // In the first two cases, other calls of the queue can still get permits, so the queue does not
+            // pause.
             _ if refusal.concerns_only_this_call => {
                 Decision::retry(refusal.retry_after.unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
             }
             _ if self.is_overflow_queue && refusal.concerns_some_calls => Decision::retry(
                 refusal.retry_after.unwrap_or(OVERFLOW_QUEUE_DELAY_MAX).min(OVERFLOW_QUEUE_DELAY_MAX),
             ),
-            // Pause instead of failing the call, because the team can resume the queue with another Tollgate token.
+            // Pause instead of failing the call, because the team can resume the queue with another Tollgate
+            // token.
             Reason::Unauthenticated if was_stored_with_token => {
                 let detail = "their token was revoked or has expired; run `tollgate calls resume` with a valid token of the team";
                 Decision::requeue(Progress::Paused(Pause {
@@ -158,15 +164,16 @@ impl RetryPolicy<'_> {
             | Reason::Unauthenticated
             | Reason::NotPermitted
             | Reason::Damaged => Decision::finish(State::Failed),
-            // `WrongState` means that the call was cancelled, paused or taken by another proxy while it waited.
+            // `WrongState` means that the call was cancelled, paused or taken by another proxy while it
+            // waited.
             Reason::ShuttingDown | Reason::WrongState => Decision::requeue(Progress::Inconclusive),
             // Any other cause, such as a limit or an unavailable cluster, also stops the queue's other calls.
             _ => Decision::requeue(Progress::Paused(self.pause_after_refusal(refusal))),
         }
     }
 
-    /// Decides the next state of a call that was sent. A failure that affects only this call counts towards its retry limit.
-    /// `journal` holds the call's count of tries, and the time at which the attempt began.
+    /// Decides the next state of a call that was sent. A failure that affects only this call counts towards
+    /// its retry limit. `journal` holds the call's count of tries, and the time at which the attempt began.
     pub async fn decide(&self, classified: &ClassifiedAttempt<'_>, journal: &mut Journal) -> Decision {
         let is_throttled_alone = self.history.lock().is_throttled_alone(self.call.id);
         let facts = classified.facts(journal.attempt.tries, is_throttled_alone);
@@ -212,7 +219,8 @@ impl RetryPolicy<'_> {
     /// Adds a rate limit response to the queue's history, and decides how long the call waits.
     fn record_throttling_and_retry(&self, classified: &ClassifiedAttempt<'_>, journal: &Journal) -> Decision {
         let retry_after = classified.judgement.report.retry_after.unwrap_or(Duration::ZERO);
-        // If the vendor names an exhausted limit, later writes would wait anyway, so this call is not what blocks them.
+        // If the vendor names an exhausted limit, later writes would wait anyway, so this call is not what
+        // blocks them.
         let names_exhausted_limit = !classified.judgement.report.exhausted.is_empty();
         let blocks_later_writes = journal.attempt.has_successor() && !names_exhausted_limit;
         self.history.lock().throttled_calls.record(
@@ -221,7 +229,8 @@ impl RetryPolicy<'_> {
             blocks_later_writes,
             Instant::now(),
         );
-        // Apply the `Retry-After` here if it concerns only this call. Otherwise the cluster withholds permits for that time.
+        // Apply the `Retry-After` here if it concerns only this call. Otherwise the cluster withholds permits
+        // for that time.
         let own_wait = if classified.failure.is_some_and(|failure| failure.backs_off_alone) {
             retry_after.min(RETRY_AFTER_MAX)
         } else {
@@ -248,7 +257,8 @@ impl RetryPolicy<'_> {
         self.history.lock().record_failure(attempt, Instant::now())
     }
 
-    /// Whether the queue has calls that have not failed yet. If the store fails, assumes so, which blames no call.
+    /// Whether the queue has calls that have not failed yet. If the store fails, assumes so, which blames no
+    /// call.
     async fn untried(&self) -> UntriedCalls {
         let failed_or_throttled = self.history.lock().failed_or_throttled_count();
         // Read enough calls to get past all failed calls and this call, and to find one more.

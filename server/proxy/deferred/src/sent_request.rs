@@ -1,4 +1,5 @@
-//! Turns an attempt of a deferred call into an entry of the access log, and into the result that the store keeps.
+//! Turns an attempt of a deferred call into an entry of the access log, and into the result that the store
+//! keeps.
 
 use bytes::Bytes;
 use http::Response;
@@ -13,7 +14,8 @@ use tollgate_vendors::verdict::{Judgement, Verdict, lookup_warning, warning as e
 
 use crate::{response::BufferedResponse, retry_policy::ClassifiedAttempt};
 
-/// An attempted request with its result. `judgement` says whether the vendor has performed it, and what caused a failure.
+/// An attempted request with its result. `judgement` says whether the vendor has performed it, and what
+/// caused a failure.
 pub struct SentRequest<'d> {
     pub call: Box<Call>,
     pub log_entry: AccessLogEntry,
@@ -41,12 +43,14 @@ impl<'d> SentRequest<'d> {
         self.answer.as_ref().is_ok_and(|received| received.head.status.is_success())
     }
 
-    /// Leaves the attempt out of the metrics and the access log. This is for attempts that will soon be retried.
+    /// Leaves the attempt out of the metrics and the access log. This is for attempts that will soon be
+    /// retried.
     pub fn discard(self) {
         self.log_entry.discard();
     }
 
-    /// Records the attempt in the metrics and the access log. Returns the call's result, and the response that has its body.
+    /// Records the attempt in the metrics and the access log. Returns the call's result, and the response
+    /// that has its body.
     pub fn log_and_finish(self) -> (Outcome, Option<BufferedResponse<'d>>) {
         let warning = self.warning();
         let SentRequest { call, log_entry, arrived, judgement, answer, .. } = self;
@@ -57,7 +61,8 @@ impl<'d> SentRequest<'d> {
             Ok(received) => Ok(Response::from_parts(received.head.clone(), full(Bytes::new()))),
             Err(refusal) => Err(refusal.clone()),
         };
-        // `conclude` updates the health check, the metrics and the access log, as for a call that was not deferred.
+        // `conclude` updates the health check, the metrics and the access log, as for a call that was not
+        // deferred.
         let (response, _) = conclude(&upstream, (without_body, summary), log_entry, arrived);
 
         match answer {
@@ -70,7 +75,8 @@ impl<'d> SentRequest<'d> {
         }
     }
 
-    /// Warns if a call has succeeded although its response looks like an error. The route's `success_status` turns that off.
+    /// Warns if a call has succeeded although its response looks like an error. The route's `success_status`
+    /// turns that off.
     fn warning(&self) -> Option<String> {
         let received = self.answer.as_ref().ok()?;
         let route = &self.call.params.route;

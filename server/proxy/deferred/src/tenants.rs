@@ -1,13 +1,16 @@
-//! Keeps the proxy's copy of the tenants current, and pauses the calls of tenants whose credential is missing.
+//! Keeps the proxy's copy of the tenants current, and pauses the calls of tenants whose credential is
+//! missing.
 //!
-//! Without stored secrets, the proxy uses the tenant's *credential files*, at a configured path such as `tenants/{tenant}`.
+//! Without stored secrets, the proxy uses the tenant's *credential files*, at a configured path such as
+//! `tenants/{tenant}`.
 //!
-//! Each change to a tenant has a version, which is also reported to the cluster. If the store is restored from a backup, the
-//! cluster's higher version reveals that a change was *lost*. The tenant is then suspended, because its restored secrets may
-//! belong to a former customer.
+//! Each change to a tenant has a version, which is also reported to the cluster. If the store is restored
+//! from a backup, the cluster's higher version reveals that a change was *lost*. The tenant is then
+//! suspended, because its restored secrets may belong to a former customer.
 //!
-//! At startup and after a restore, the copy is marked *incomplete*, and the proxy uses no tenant's credential. The mark is cleared
-//! once the proxy has copied all tenants and suspended those with lost changes. From then on, each poll only copies new changes.
+//! At startup and after a restore, the copy is marked *incomplete*, and the proxy uses no tenant's
+//! credential. The mark is cleared once the proxy has copied all tenants and suspended those with lost
+//! changes. From then on, each poll only copies new changes.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -55,10 +58,11 @@ impl Deferred {
         self.copy_new_changes(context).await
     }
 
-    /// Copies the tenants, and suspends those with lost changes. The copy stays incomplete unless both steps succeed.
-    /// It runs at startup, and the next poll retries a failure.
+    /// Copies the tenants, and suspends those with lost changes. The copy stays incomplete unless both steps
+    /// succeed. It runs at startup, and the next poll retries a failure.
     pub async fn load_and_verify_tenants(&self, context: &Context) {
-        // Handle a pending restore first. Otherwise the next poll would load again, and refuse the tenants' calls during that time.
+        // Handle a pending restore first. Otherwise the next poll would load again, and refuse the tenants'
+        // calls during that time.
         self.start_over_if_restored(context).await;
         context.tenants.set_incomplete(true);
         let verified = match self.copy_new_changes(context).await {
@@ -71,7 +75,8 @@ impl Deferred {
         }
     }
 
-    /// If the store was restored since the last check, marks the copy as incomplete and rewinds it to version 0.
+    /// If the store was restored since the last check, marks the copy as incomplete and rewinds it to
+    /// version 0.
     async fn start_over_if_restored(&self, context: &Context) {
         let _reading = self.reading_tenants.lock().await;
         if self.store.take_restored_flag() {
@@ -105,11 +110,12 @@ impl Deferred {
         Ok(())
     }
 
-    /// Reports a tenant's version to the cluster, which remembers it. Returns whether the cluster already knows a higher version.
+    /// Reports a tenant's version to the cluster, which remembers it. Returns whether the cluster already
+    /// knows a higher version.
     ///
-    /// No OAuth is involved, although this borrows the RPC `ClaimRefresh`. That RPC was made for refresh tokens, but does what is
-    /// needed here: it remembers the highest version for an id (`grant`), and answers `is_spent` to any lower version. The id is
-    /// a hash of the store's id and the tenant's name.
+    /// No OAuth is involved, although this borrows the RPC `ClaimRefresh`. That RPC was made for refresh
+    /// tokens, but does what is needed here: it remembers the highest version for an id (`grant`), and
+    /// answers `is_spent` to any lower version. The id is a hash of the store's id and the tenant's name.
     async fn report_version(&self, context: &Context, instance: &str, version: u64) -> Result<bool, Refusal> {
         let parent = instance.rsplit_once('/').map_or("", |(parent, _)| parent);
         let hash = self.store.key().hash(&[&self.store.id().to_le_bytes(), instance.as_bytes()]);
@@ -118,14 +124,16 @@ impl Deferred {
             grant: hash.cast_unsigned(),
             version,
             address: context.settings.name.clone(),
-            // Only report the version. A duration would also reserve it for this proxy, as a token refresh needs.
+            // Only report the version. A duration would also reserve it for this proxy, as a token refresh
+            // needs.
             lasts: None,
         };
         match context.client.clone().with_deadline(DECISION_TIME).claim_refresh(claim).await {
             Err(error) if error.is_temporary() => {
                 Err(Refusal::unavailable(Reason::ClusterUnavailable, error.to_string()))
             }
-            // Ignore a permanent error, because this proxy's Tollgate token may not cover tenants that only other proxies serve.
+            // Ignore a permanent error, because this proxy's Tollgate token may not cover tenants that only
+            // other proxies serve.
             Err(_) => Ok(false),
             Ok(response) => Ok(response.is_some_and(|claim| claim.is_spent)),
         }
@@ -180,7 +188,8 @@ impl Deferred {
         Ok(version)
     }
 
-    /// Stores a tenant's secrets, unless the proxy has yet to read the tenants. Returns the version of the change.
+    /// Stores a tenant's secrets, unless the proxy has yet to read the tenants. Returns the version of the
+    /// change.
     pub(crate) async fn change_tenant(
         &self,
         context: &Context,
@@ -212,7 +221,8 @@ impl Deferred {
         Ok(())
     }
 
-    /// Holds the queues whose tenant has neither stored secrets nor a credential file. An operator must resume them, because a credential file that appears later may belong to another customer.
+    /// Holds the queues whose tenant has neither stored secrets nor a credential file. An operator must
+    /// resume them, because a credential file that appears later may belong to another customer.
     pub(crate) async fn hold_queues_without_credential(
         &self,
         context: &Context,
@@ -249,8 +259,8 @@ impl Deferred {
     }
 }
 
-/// Decodes a tenant's secrets. If they are damaged, the tenant is suspended. Treating them as empty would be unsafe: the proxy
-/// would fall back on the credential files, which may be those of a former customer.
+/// Decodes a tenant's secrets. If they are damaged, the tenant is suspended. Treating them as empty would be
+/// unsafe: the proxy would fall back on the credential files, which may be those of a former customer.
 fn secrets_of(row: &TenantRow) -> TenantSecrets {
     // The parser's error is not logged, because it may quote a secret.
     if let Ok(json) = &row.secrets

@@ -1,8 +1,8 @@
 //! Remembers the unfinished calls of a queue that the vendor has rate-limited.
 //!
-//! A vendor may have a limit for each record or recipient. So at first only the throttled call waits, and untried calls go before
-//! it. The cluster delays all calls only if the next call is throttled too. A write that must keep its order cannot be passed, so a
-//! warning names it to the user.
+//! A vendor may have a limit for each record or recipient. So at first only the throttled call waits, and
+//! untried calls go before it. The cluster delays all calls only if the next call is throttled too. A write
+//! that must keep its order cannot be passed, so a warning names it to the user.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 const CALLS_MAX: usize = 1_000;
 
-/// How long untried calls go before a throttled call. Without this bound, a steady supply of new calls would starve it.
+/// How long untried calls go before a throttled call. Without this bound, a steady supply of new calls would
+/// starve it.
 const GOES_LAST_FOR: Duration = Duration::from_secs(300);
 
 /// Warnings name a call once it has been throttled for this long, or its `Retry-After` shows that it will be.
@@ -36,7 +37,8 @@ impl<Id> Default for ThrottledCalls<Id> {
 }
 
 impl<Id: Copy + Ord> ThrottledCalls<Id> {
-    /// Records a rate limit error whose `Retry-After` is `wait`. Ignores new calls once `CALLS_MAX` calls are tracked.
+    /// Records a rate limit error whose `Retry-After` is `wait`. Ignores new calls once `CALLS_MAX` calls are
+    /// tracked.
     pub fn record(&mut self, id: Id, wait: Duration, blocks_later_writes: bool, now: Instant) {
         let earlier = self.by_call.get(&id).map(|call| call.first_at);
         if earlier.is_some() || self.by_call.len() < CALLS_MAX {
@@ -62,7 +64,8 @@ impl<Id: Copy + Ord> ThrottledCalls<Id> {
         self.by_call.get(&id).map(|call| call.last_at)
     }
 
-    /// Whether untried calls go before this call. Otherwise the retries of many throttled calls would use up the queue's permits.
+    /// Whether untried calls go before this call. Otherwise the retries of many throttled calls would use up
+    /// the queue's permits.
     pub fn goes_last(&self, id: Id, now: Instant) -> bool {
         self.last_at(id).is_some_and(|throttled_at| now < throttled_at + GOES_LAST_FOR)
     }

@@ -9,7 +9,8 @@ use tollgate_proxy::{
 use tollgate_store::QueueLabels;
 
 pub trait QueueUpstreams {
-    /// The upstream of a queue. It must have the queue's path and resource, or the calls could reach another vendor.
+    /// The upstream of a queue. It must have the queue's path and resource, or the calls could reach another
+    /// vendor.
     fn of_queue(&self, queue: &QueueLabels) -> Option<&Arc<Instances>>;
 
     /// The last known definition of a queue's resource, or else of its template.

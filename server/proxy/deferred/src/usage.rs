@@ -1,7 +1,8 @@
-//! Polls the cluster for the remaining amounts of long limits, such as daily quotas, on resources that have deferred calls.
+//! Polls the cluster for the remaining amounts of long limits, such as daily quotas, on resources that have
+//! deferred calls.
 //!
-//! Forecasts need this: an import that fits into a full quota may have to wait for the next day if most of the quota is already
-//! used.
+//! Forecasts need this: an import that fits into a full quota may have to wait for the next day if most of
+//! the quota is already used.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -21,7 +22,8 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// The proxy reads the usage of only this many resources, those with the largest backlogs.
 const RESOURCES_MAX: usize = 50;
 
-/// The cluster's figures for one resource. A *budget* gives a group of consumers a ceiling on a limit, or reserves a part of it.
+/// The cluster's figures for one resource. A *budget* gives a group of consumers a ceiling on a limit, or
+/// reserves a part of it.
 pub struct Usage {
     read_at: Instant,
     limits: Vec<LimitFigures>,
@@ -36,8 +38,8 @@ pub struct Allowance {
 }
 
 impl Usage {
-    /// The allowance of the consumers in `budget`, summed over the limit's counters, such as one for each API key. `None` if the
-    /// cluster has reported no counter for the limit.
+    /// The allowance of the consumers in `budget`, summed over the limit's counters, such as one for each API
+    /// key. `None` if the cluster has reported no counter for the limit.
     pub fn allowance(&self, limit: &str, budget: Option<&str>) -> Option<Allowance> {
         let counters = &self.limits.iter().find(|figures| figures.limit == limit)?.counters;
         let full_in =
@@ -49,8 +51,8 @@ impl Usage {
         Some(Allowance { units, full_in: full_in.saturating_sub(self.read_at.elapsed()) })
     }
 
-    /// The units of one counter that the consumers in `budget` can still use. They are bounded by their own budget's ceiling, and
-    /// cannot use the reserves of other budgets.
+    /// The units of one counter that the consumers in `budget` can still use. They are bounded by their own
+    /// budget's ceiling, and cannot use the reserves of other budgets.
     fn usable_units(&self, limit: &str, counter: &CounterFigures, budget: Option<&str>) -> u64 {
         let mut free = counter.available.max(0) as u64;
         let mut below_ceiling = u64::MAX;
@@ -75,8 +77,8 @@ impl Deferred {
         self.usage.lock().get(resource).cloned()
     }
 
-    /// Keeps the cached usage current. Looks for new backlogs every `FIND_BACKLOGS_EVERY`, and reads each resource again after
-    /// `READ_EVERY`.
+    /// Keeps the cached usage current. Looks for new backlogs every `FIND_BACKLOGS_EVERY`, and reads each
+    /// resource again after `READ_EVERY`.
     pub(crate) async fn keep_polling_usage(&self, client: &Client) {
         let client = client.clone().with_deadline(DEADLINE);
         loop {
@@ -95,7 +97,8 @@ impl Deferred {
     }
 }
 
-/// Reads a resource's usage. It is empty if the cluster does not respond, and forecasts then use only the configured limits.
+/// Reads a resource's usage. It is empty if the cluster does not respond, and forecasts then use only the
+/// configured limits.
 pub async fn read(client: &Client, resource: &str) -> Usage {
     let request = GetResourceUsageRequest { name: resource.to_owned(), ..Default::default() };
     let usage = client.resources().usage(request).await.unwrap_or_default();

@@ -1,8 +1,9 @@
 //! Decides how many requests of a queue wait for a permit at a time.
 //!
-//! Only about as many wait as were granted in the last two seconds. That is enough to use the whole rate. More requests would wait
-//! longer, and the cluster's queue lets a request that has waited long go before more urgent ones. If the cluster is far away, more
-//! requests must be on their way. The quickest grant shows that *delay*.
+//! Only about as many wait as were granted in the last two seconds. That is enough to use the whole rate.
+//! More requests would wait longer, and the cluster's queue lets a request that has waited long go before
+//! more urgent ones. If the cluster is far away, more requests must be on their way. The quickest grant shows
+//! that *delay*.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,8 +18,8 @@ const WAITING_MIN: usize = 2;
 pub const WAITING_MAX: usize = 64;
 const DELAY_STEP: Duration = Duration::from_millis(250);
 
-/// Within those bounds, the number follows the permits that were granted in this time plus `DELAYS_IN_WINDOW` delays. The window must
-/// span several delays for the number to grow quickly.
+/// Within those bounds, the number follows the permits that were granted in this time plus `DELAYS_IN_WINDOW`
+/// delays. The window must span several delays for the number to grow quickly.
 const GRANT_WINDOW: Duration = Duration::from_secs(2);
 const DELAYS_IN_WINDOW: u32 = 3;
 
@@ -72,7 +73,8 @@ impl WaitingRequests {
 mod tests {
     use super::*;
 
-    /// The number of requests that may wait after eight rounds, in each of which all requests get their permits after `delay`.
+    /// The number of requests that may wait after eight rounds, in each of which all requests get their
+    /// permits after `delay`.
     fn room_after_rounds(delay: Duration) -> usize {
         let mut waiting = WaitingRequests::default();
         let mut now = Instant::now();

@@ -1,4 +1,5 @@
-//! The ports on which the proxy accepts calls: its main port, and the upstreams' own ports, which a reload can open and close.
+//! The ports on which the proxy accepts calls: its main port, and the upstreams' own ports, which a reload
+//! can open and close.
 
 use std::{
     collections::BTreeMap,
@@ -34,8 +35,8 @@ pub struct CallerPorts {
 }
 
 impl CallerPorts {
-    /// Binds each address that is not open yet. Serving is a separate step, so that a failed reload can simply drop the
-    /// listeners.
+    /// Binds each address that is not open yet. Serving is a separate step, so that a failed reload can
+    /// simply drop the listeners.
     pub fn bind(&self, addresses: &[SocketAddr]) -> Result<Vec<(ListenPort, TcpListener)>, String> {
         let mut listeners = Vec::new();
         for &address in addresses {

@@ -16,7 +16,8 @@ const TLS_KEYS: &str = "certificate=FILE,key=FILE[,authorities=FILE,client_certi
 #[group(id = "proxy")]
 #[command(next_line_help = true)]
 pub struct Flags {
-    /// A file (TOML) with more upstreams, and their credentials, routes and caches. It is reloaded when it changes.
+    /// A file (TOML) with more upstreams, and their credentials, routes and caches. It is reloaded when it
+    /// changes.
     #[arg(long, env = "TOLLGATE_PROXY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
 
@@ -36,20 +37,23 @@ pub struct Flags {
     #[arg(long, env = "TOLLGATE_PROXY_MAX_WAIT", value_name = "DURATION", default_value = "2m")]
     pub max_wait: Pause,
 
-    /// The timeout for the upload and the wait for a response together, and then for each pause within the response.
+    /// The timeout for the upload and the wait for a response together, and then for each pause within the
+    /// response.
     #[arg(long, env = "TOLLGATE_PROXY_VENDOR_TIMEOUT", value_name = "DURATION", default_value = "10m")]
     pub vendor_timeout: Pause,
 
-    /// How long a call may take to reach the vendor. Windows count the call from then, or from its response if sooner. Up to 1m.
+    /// How long a call may take to reach the vendor. Windows count the call from then, or from its response
+    /// if sooner. Up to 1m.
     #[arg(long, env = "TOLLGATE_PROXY_DISPATCH_TOLERANCE", value_name = "DURATION", default_value = "100ms")]
     pub dispatch_tolerance: Pause,
 
-    /// Serve only callers that present a token of the cluster. Unless the nodes require tokens too, anyone who reaches them
-    /// can create one.
+    /// Serve only callers that present a token of the cluster. Unless the nodes require tokens too, anyone
+    /// who reaches them can create one.
     #[arg(long, env = "TOLLGATE_PROXY_REQUIRE_TOKENS", value_parser = clap::builder::BoolishValueParser::new())]
     pub require_tokens: bool,
 
-    /// Where callers reach the proxy, such as a load balancer's URL. Links in responses point there [default: the caller's Host].
+    /// Where callers reach the proxy, such as a load balancer's URL. Links in responses point there [default:
+    /// the caller's Host].
     #[arg(long, env = "TOLLGATE_PROXY_PUBLIC_URL", value_name = "URL")]
     pub public_url: Option<Origin>,
 
@@ -66,8 +70,8 @@ pub struct Flags {
     #[arg(long, env = "TOLLGATE_PROXY_CACHE_SIZE", value_name = "SIZE", default_value = "1GiB")]
     pub cache_size: Size,
 
-    /// The directory for OAuth refresh tokens, unless --store is PostgreSQL. It must be durable, and shared by all proxies with the same
-    /// refresh token [default: ~/.local/state/tollgate].
+    /// The directory for OAuth refresh tokens, unless --store is PostgreSQL. It must be durable, and shared
+    /// by all proxies with the same refresh token [default: ~/.local/state/tollgate].
     #[arg(long, env = "TOLLGATE_PROXY_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
 
@@ -99,7 +103,8 @@ pub struct Flags {
     #[arg(long, env = "TOLLGATE_PROXY_ACCESS_LOG", value_parser = clap::builder::BoolishValueParser::new())]
     pub access_log: bool,
 
-    /// The log level: error, warn, info, debug, trace, or directives by module [default: info; `up` and `dev` log less].
+    /// The log level: error, warn, info, debug, trace, or directives by module [default: info; `up` and `dev`
+    /// log less].
     #[arg(long, env = "TOLLGATE_LOG", value_name = "LEVEL", value_parser = log_filter)]
     pub log_level: Option<String>,
 

@@ -1,4 +1,5 @@
-//! Hosts the proxy: reads its flags, opens its ports and its store, reloads its configuration, and shuts it down.
+//! Hosts the proxy: reads its flags, opens its ports and its store, reloads its configuration, and shuts it
+//! down.
 
 mod callers;
 mod flags;
@@ -54,15 +55,16 @@ use tollgate_net::{
 /// The port on which the proxy accepts calls by default.
 pub const DEFAULT_PORT: u16 = 7680;
 
-/// How long the proxy by default keeps serving after SIGTERM, while it reports that it is not ready. It applies if the proxy does
-/// not listen on loopback, and so may be behind a load balancer.
+/// How long the proxy by default keeps serving after SIGTERM, while it reports that it is not ready. It
+/// applies if the proxy does not listen on loopback, and so may be behind a load balancer.
 const DEFAULT_DRAIN: Duration = Duration::from_secs(5);
 
 /// At shutdown, how long calls may keep waiting for a permit after the proxy has stopped accepting new calls.
 const WAITS_END_AFTER: Duration = Duration::from_secs(5);
 
-/// The most ready tasks that a thread runs between two polls for I/O. The permit requests and releases of such a round share
-/// messages and log entries, so long rounds make a busy proxy and its cluster more efficient. A round ends early if no task is ready.
+/// The most ready tasks that a thread runs between two polls for I/O. The permit requests and releases of
+/// such a round share messages and log entries, so long rounds make a busy proxy and its cluster more
+/// efficient. A round ends early if no task is ready.
 const TASKS_PER_ROUND: u32 = 1_024;
 
 /// The configuration with which a command, such as `tollgate proxy` or `tollgate up`, starts a proxy.
@@ -124,8 +126,8 @@ impl Setup {
         self.flags.listen.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into())
     }
 
-    /// Where to serve metrics: by default two ports above `main_address`. If the system chooses the main port (0), it chooses
-    /// this port too.
+    /// Where to serve metrics: by default two ports above `main_address`. If the system chooses the main port
+    /// (0), it chooses this port too.
     fn listen_http(&self, main_address: SocketAddr) -> SocketAddr {
         let default_port = if self.listen().port() == 0 { 0 } else { main_address.port().saturating_add(2) };
         self.flags.listen_http.unwrap_or((main_address.ip(), default_port).into())
@@ -169,7 +171,8 @@ impl ProxyServer {
         Ok(server)
     }
 
-    /// Opens the store, loads the certificates and starts the threads. The server has no upstreams and serves no port yet.
+    /// Opens the store, loads the certificates and starts the threads. The server has no upstreams and serves
+    /// no port yet.
     async fn build(
         setup: Setup,
         client: Client,
@@ -273,8 +276,8 @@ impl ProxyServer {
         self.setup.flags.require_tokens
     }
 
-    /// Shuts down gracefully: keeps serving for the `drain` period while it reports that it is not ready, closes the ports, and
-    /// waits for the calls and OAuth refreshes in flight.
+    /// Shuts down gracefully: keeps serving for the `drain` period while it reports that it is not ready,
+    /// closes the ports, and waits for the calls and OAuth refreshes in flight.
     pub async fn shut_down(mut self) {
         let default = if self.address.ip().is_loopback() { Duration::ZERO } else { DEFAULT_DRAIN };
         let drain = self.setup.flags.drain.map_or(default, |drain| drain.0);
@@ -283,8 +286,8 @@ impl ProxyServer {
         // Signing off keeps the cluster from taking this shutdown for a crash.
         tokio::join!(sleep(drain), self.proxy.sign_off());
 
-        // Let the calls in flight finish. Calls that still wait for a permit are refused after `WAITS_END_AFTER`. The shutdown
-        // continues even if the deferred calls time out.
+        // Let the calls in flight finish. Calls that still wait for a permit are refused after
+        // `WAITS_END_AFTER`. The shutdown continues even if the deferred calls time out.
         let proxy = self.proxy.clone();
         let _end_waits_task = AbortOnDropHandle::new(tokio::spawn(async move {
             sleep(WAITS_END_AFTER).await;

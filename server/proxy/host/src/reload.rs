@@ -1,6 +1,7 @@
 //! Loads the proxy's configuration: at startup, when its file changes, and on SIGHUP.
 //!
-//! A load checks everything before it changes anything, so a wrong file leaves the previous configuration in use.
+//! A load checks everything before it changes anything, so a wrong file leaves the previous configuration in
+//! use.
 
 use std::{fs::File, io::Read, net::SocketAddr, path::Path, time::Duration};
 
@@ -18,15 +19,18 @@ use tracing::{error, info};
 
 use super::{ProxyServer, Setup};
 
-/// How often the file is read. A change counts once two reads agree, so a file is not loaded while it is being written.
+/// How often the file is read. A change counts once two reads agree, so a file is not loaded while it is
+/// being written.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a failed reload is repeated. Its cause may be outside the file, such as a missing secret or a port in use.
+/// How often a failed reload is repeated. Its cause may be outside the file, such as a missing secret or a
+/// port in use.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Defines the upstreams' resources in the cluster before the proxy serves them. Commands that run their own cluster need that.
+/// Defines the upstreams' resources in the cluster before the proxy serves them. Commands that run their own
+/// cluster need that.
 pub trait DefineResources {
     /// If this fails, the proxy keeps its previous configuration. An error is a message for the operator.
     fn define<'a>(&'a self, loading: Loading<'a>) -> LocalBoxFuture<'a, Result<(), String>>;
@@ -63,8 +67,8 @@ impl ProxyServer {
 
     /// Like `keep_loaded`, but calls `on_reload` after each reload.
     ///
-    /// The argument is the proxy's name if the file was rejected and the proxy has no upstreams, and otherwise `None`. Such a
-    /// proxy cannot report the rejection to the cluster itself.
+    /// The argument is the proxy's name if the file was rejected and the proxy has no upstreams, and
+    /// otherwise `None`. Such a proxy cannot report the rejection to the cluster itself.
     pub async fn keep_loaded_with(&mut self, hangup: &Notify, on_reload: impl Fn(Option<&str>)) {
         // The results of reading the file at the last poll, and at the last attempt to load it.
         let mut last_read = Ok(self.config_text.clone());
@@ -73,7 +77,8 @@ impl ProxyServer {
         loop {
             let has_signal = timeout(POLL_INTERVAL, hangup.notified()).await.is_ok();
             let text = self.reread_file();
-            // Reload a new text only once two reads in a row agree, so that a half-written file is not loaded.
+            // Reload a new text only once two reads in a row agree, so that a half-written file is not
+            // loaded.
             let is_changed = text == last_read && text != last_tried;
             last_read = text.clone();
             let is_retry = text == last_tried && failure.as_ref().is_some_and(FailedReload::is_retry_due);
@@ -118,7 +123,8 @@ impl ProxyServer {
     /// Switches to the upstreams of the command line and of the file with this text.
     pub(super) async fn load(&mut self, text: String) -> Result<(), String> {
         let configs = self.setup.upstreams(&text)?;
-        // A proxy that runs beside its node may start without upstreams, because clients can use the file's resources.
+        // A proxy that runs beside its node may start without upstreams, because clients can use the file's
+        // resources.
         let runs_beside_node = self.setup.resources.is_some();
         if configs.is_empty() && !runs_beside_node {
             return Err(

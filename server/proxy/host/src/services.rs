@@ -19,7 +19,8 @@ use super::{Flags, traces, web_pages};
 /// The state that the services of all ports for callers share.
 pub struct Calls {
     proxy: Arc<Proxy>,
-    /// The allowed host names. `None` if tokens are required: the check only keeps out hostile web pages, which have no token.
+    /// The allowed host names. `None` if tokens are required: the check only keeps out hostile web pages,
+    /// which have no token.
     allowed_hosts: Option<Vec<String>>,
     traces: Traces,
 }
@@ -49,7 +50,8 @@ impl Calls {
 /// The service of a port for callers.
 pub fn calls(shared: Arc<Calls>, listen_port: ListenPort) -> impl Services + use<> {
     service_fn(move |request: Request<Body>| {
-        // Only a traced request needs `shared` after its response. The box keeps the future small for all others.
+        // Only a traced request needs `shared` after its response. The box keeps the future small for all
+        // others.
         let traced = shared.traces.context(request.headers()).map(|trace| Box::new((trace, shared.clone())));
         let caller_ip = RemotePeer::of(request.extensions()).map(|remote_peer| remote_peer.address().ip());
         // The proxy gets a rejection too, and turns it into the response.

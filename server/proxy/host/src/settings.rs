@@ -19,8 +19,9 @@ impl Flags {
         Log { filter: format!("{filter}{access}"), format: self.log_format }
     }
 
-    /// Checks the flags. `name` is the host and port under which the cluster knows the proxy, and `is_encrypted` says whether
-    /// callers connect by TLS. `port` gives each proxy of a machine its own default cache directory.
+    /// Checks the flags. `name` is the host and port under which the cluster knows the proxy, and
+    /// `is_encrypted` says whether callers connect by TLS. `port` gives each proxy of a machine its own
+    /// default cache directory.
     pub(super) fn settings(&self, name: &str, port: u16, is_encrypted: bool) -> Result<Settings, String> {
         if self.max_wait > Pause::from_millis(3_600_000) {
             return Err("--max-wait: must be 1h or less".to_owned());
@@ -68,7 +69,8 @@ pub(crate) fn default_state_dir() -> PathBuf {
     user_directory("XDG_STATE_HOME", ".local/state").join("tollgate")
 }
 
-/// The directory that `variable` names, or else `default` in the home directory. Without a home, it is the working directory.
+/// The directory that `variable` names, or else `default` in the home directory. Without a home, it is the
+/// working directory.
 fn user_directory(variable: &str, default: &str) -> PathBuf {
     let from_variable = env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
     from_variable.or_else(|| Some(env::home_dir()?.join(default))).unwrap_or_default()

@@ -18,16 +18,18 @@ use tollgate_vendors::route::Origin;
 #[derive(Debug, clap::Args)]
 #[command(next_line_help = true)]
 pub struct StoreFlags {
-    /// Where to keep deferred calls and connected tenants: an SQLite file, postgres://USER@HOST/DATABASE, or `none` [default: none; for `up` and `dev`, a file
-    /// in --data-dir].
+    /// Where to keep deferred calls and connected tenants: an SQLite file, postgres://USER@HOST/DATABASE, or
+    /// `none` [default: none; for `up` and `dev`, a file in --data-dir].
     #[arg(long, env = "TOLLGATE_PROXY_STORE", hide_env_values = true, value_name = "FILE|URL", value_parser = ArgumentParser)]
     store: Option<StoreArgument>,
 
-    /// A file with the key that encrypts the store: at least 32 random characters [default for SQLite: FILE.key, created at first].
+    /// A file with the key that encrypts the store: at least 32 random characters [default for SQLite:
+    /// FILE.key, created at first].
     #[arg(long, env = "TOLLGATE_PROXY_STORE_KEY_FILE", value_name = "FILE")]
     store_key_file: Option<PathBuf>,
 
-    /// A file with the key that --store-key-file replaces. The store changes to the new key once all its proxies have it.
+    /// A file with the key that --store-key-file replaces. The store changes to the new key once all its
+    /// proxies have it.
     #[arg(long, env = "TOLLGATE_PROXY_STORE_OLD_KEY_FILE", value_name = "FILE")]
     store_old_key_file: Option<PathBuf>,
 
@@ -60,8 +62,8 @@ pub struct StoreFlags {
     #[arg(long, env = "TOLLGATE_PROXY_KEEP_DEAD_LETTERS", value_name = "DURATION", default_value = "30d")]
     keep_dead_letters: Pause,
 
-    /// Pause the stored calls and hold all OAuth refreshes until `tollgate calls resume`. Use it for the first start on a copy of
-    /// the store.
+    /// Pause the stored calls and hold all OAuth refreshes until `tollgate calls resume`. Use it for the
+    /// first start on a copy of the store.
     #[arg(long, env = "TOLLGATE_PROXY_STORE_PAUSED", value_parser = clap::builder::BoolishValueParser::new())]
     store_paused: bool,
 
@@ -80,8 +82,8 @@ pub struct StoreFlags {
     callback_secret_file: Option<PathBuf>,
 }
 
-/// The parsed value of `--store`, where `Ok(None)` means no store. A parse error is kept here and reported later, because clap's
-/// own error message would print the value, including any password.
+/// The parsed value of `--store`, where `Ok(None)` means no store. A parse error is kept here and reported
+/// later, because clap's own error message would print the value, including any password.
 #[derive(Clone, Debug)]
 struct StoreArgument(Result<Option<Location>, String>);
 
@@ -116,7 +118,8 @@ impl StoreFlags {
         self.store.get_or_insert(StoreArgument(Ok(Some(Location::Sqlite(file)))));
     }
 
-    /// Opens the store, if there is one. `proxy_name` is the proxy's host and port. An error is a message for the operator.
+    /// Opens the store, if there is one. `proxy_name` is the proxy's host and port. An error is a message for
+    /// the operator.
     pub(super) async fn open(&self, proxy_name: &str) -> Result<Option<(Store, Option<Callbacks>)>, String> {
         let Some(location) = self.location()? else {
             if self.callback_prefixes.is_empty() {
@@ -164,8 +167,8 @@ impl StoreFlags {
             (Some(file), _) => text::expand_home(file),
             (None, Location::Sqlite(database)) => {
                 let file = default_key_file(database);
-                // Create a key only for a new database. For an existing database, a new key would hide that the real key is
-                // missing.
+                // Create a key only for a new database. For an existing database, a new key would hide that
+                // the real key is missing.
                 if !file.exists() && is_new_database(database) {
                     create_key(&file)
                         .map_err(|error| format!("--store: cannot create {}: {error}", file.display()))?;
@@ -200,8 +203,8 @@ pub(crate) fn read_key(flag: &str, file: &Path) -> Result<Key, String> {
     Key::from_secret(secret.trim()).map_err(|problem| in_file(problem.to_owned()))
 }
 
-/// Writes a new random key that only its owner can read. The file is renamed into place and synced, so that a crash cannot leave
-/// a partial key, or stored calls without their key.
+/// Writes a new random key that only its owner can read. The file is renamed into place and synced, so that a
+/// crash cannot leave a partial key, or stored calls without their key.
 fn create_key(file: &Path) -> io::Result<()> {
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;

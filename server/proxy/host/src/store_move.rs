@@ -15,8 +15,8 @@ use crate::{
     store::{default_key_file, read_key},
 };
 
-/// The default of `--keep-dead-letters`. The move needs it because it opens the new store, which turns the writes that were in
-/// flight into dead letters.
+/// The default of `--keep-dead-letters`. The move needs it because it opens the new store, which turns the
+/// writes that were in flight into dead letters.
 const KEEP_DEAD_LETTERS: Duration = Duration::from_secs(30 * 86_400);
 
 /// The arguments of `tollgate store move`.
@@ -25,7 +25,8 @@ pub struct StoreMove {
     /// The SQLite file. For `tollgate up`, it is calls/calls.db in --data-dir.
     file: PathBuf,
 
-    /// A database without a store: postgres://USER@HOST/DATABASE. The password can be in PGPASSWORD or ~/.pgpass.
+    /// A database without a store: postgres://USER@HOST/DATABASE. The password can be in PGPASSWORD or
+    /// ~/.pgpass.
     url: String,
 
     /// The file with the store's key, which stays the same [default: FILE.key].
@@ -40,7 +41,8 @@ pub struct StoreMove {
     #[arg(long = "resource", value_name = "NAME")]
     resources: Vec<String>,
 
-    /// Move the file even if it is a copy, as from a backup or another machine. Its calls then wait for `tollgate calls resume`.
+    /// Move the file even if it is a copy, as from a backup or another machine. Its calls then wait for
+    /// `tollgate calls resume`.
     #[arg(long)]
     accept_copy: bool,
 }
@@ -58,7 +60,8 @@ pub struct MovedStore {
 }
 
 impl StoreMove {
-    /// Moves the store, and then the grants. A repeated run does only what is left. An error is a message for the operator.
+    /// Moves the store, and then the grants. A repeated run does only what is left. An error is a message for
+    /// the operator.
     pub async fn run(&self) -> Result<MovedStore, String> {
         let Location::Postgres(url) = self.url.parse().map_err(|problem| format!("URL: {problem}"))? else {
             return Err("URL: must be postgres://USER@HOST/DATABASE, and come after the file".to_owned());
@@ -88,8 +91,8 @@ impl StoreMove {
             return Ok(Vec::new());
         };
         let state_dir = expand_home(state_dir);
-        // Reject a mistyped path. No grants would move, and the new proxies would use the originally configured refresh tokens,
-        // which the vendor may have replaced since.
+        // Reject a mistyped path. No grants would move, and the new proxies would use the originally
+        // configured refresh tokens, which the vendor may have replaced since.
         if !state_dir.is_dir() {
             return Err(format!(
                 "--state-dir: {} is not a directory; name the proxy's state directory, or an empty one if it has no OAuth grants",
@@ -105,7 +108,8 @@ impl StoreMove {
     }
 }
 
-/// Fails if the default state directory has grants. All proxies of a user share it, so only the operator knows whose they are.
+/// Fails if the default state directory has grants. All proxies of a user share it, so only the operator
+/// knows whose they are.
 async fn ensure_no_grants_in_default_state_dir() -> Result<(), String> {
     let state_dir = default_state_dir();
     let grants = GrantFile::read_all(&state_dir).await?;
@@ -129,7 +133,8 @@ async fn move_rows(from: Location, to: Location, key: Key, accepts_copy: bool) -
     moving.await.map_err(|error| error.to_string())?
 }
 
-/// Moves the grant files into the new store. It registers there like a proxy, so that it can lock grants against running proxies.
+/// Moves the grant files into the new store. It registers there like a proxy, so that it can lock grants
+/// against running proxies.
 async fn move_grants(grants: &[GrantFile], location: Location, key: Key) -> Result<(), String> {
     // The move accepts no calls, so it needs no room for any.
     let no_calls = Bounds { calls: 0, bytes: 0 };

@@ -19,7 +19,8 @@ pub fn record(traces: &Traces, context: TraceContext, summary: &Summary, status:
     span.error = summary.error.or(status.is_server_error().then_some("VENDOR_FAILED"));
     let shares_response_of_another_call = summary.source() == "coalesced";
     if !shares_response_of_another_call {
-        // `child_for_wait` makes a span that ends now. The wait came first in the call, so replace both of its times.
+        // `child_for_wait` makes a span that ends now. The wait came first in the call, so replace both of
+        // its times.
         let ends_at = WallTime(span.begins_at.0.saturating_add_unsigned(nanos(summary.waited).0));
         traces.send(Span { begins_at: span.begins_at, ends_at, ..span.child_for_wait(Nanos::ZERO) });
     }

@@ -1,7 +1,9 @@
-//! Stores new calls: finds repeated idempotency keys, enforces the bounds, and puts each call into its queue and chain.
+//! Stores new calls: finds repeated idempotency keys, enforces the bounds, and puts each call into its queue
+//! and chain.
 //!
-//! Queues with equal labels (team, upstream, resource, consumer and priority) form a *family*, with one queue for each
-//! [`NewCall::partition`]. For example, a job's calls for two users get two queues, so that one user's limit does not delay the other.
+//! Queues with equal labels (team, upstream, resource, consumer and priority) form a *family*, with one queue
+//! for each [`NewCall::partition`]. For example, a job's calls for two users get two queues, so that one
+//! user's limit does not delay the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +24,8 @@ use crate::{
 /// The size of a call's rows and index entries, apart from its encrypted parts.
 const OVERHEAD_BYTES: usize = 300;
 
-/// The maximum number of a family's queues that have unfinished calls. Calls of further partitions share one *overflow queue*.
+/// The maximum number of a family's queues that have unfinished calls. Calls of further partitions share one
+/// *overflow queue*.
 const BUSY_QUEUES_MAX: i64 = 64;
 /// The same maximum for all queues of a family, including those that have only finished calls.
 const QUEUES_MAX: i64 = 256;
@@ -51,13 +54,15 @@ pub(crate) struct SealedCall {
     nonce: i64,
     chain: Option<i64>,
     inherited_chain: Option<i64>,
-    /// The hashes of the idempotency key, the request and the credential, by which a repeated call is recognised.
+    /// The hashes of the idempotency key, the request and the credential, by which a repeated call is
+    /// recognised.
     identity: Identity,
     /// Whether a failed call with the same idempotency key is erased in favour of this call.
     replaces_failed: bool,
     /// An earlier call that gives up its idempotency key to this call, but stays in the store.
     takes_key_from: Option<CallId>,
-    /// Whether the call overwrites earlier writes of its chain, and so must not be retried after a later write.
+    /// Whether the call overwrites earlier writes of its chain, and so must not be retried after a later
+    /// write.
     overwrites: bool,
     /// A hash that is equal for calls that may be merged into one request.
     batch: Option<i64>,
@@ -118,7 +123,8 @@ impl SealedCall {
     }
 }
 
-/// The parts of the database that the new calls of one transaction depend on. It is updated as the calls are added.
+/// The parts of the database that the new calls of one transaction depend on. It is updated as the calls are
+/// added.
 struct PendingInserts {
     /// The sequence number of the newest call.
     last_seq: i64,
@@ -280,8 +286,8 @@ impl PendingInserts {
         Ok(queues_left_by_family)
     }
 
-    /// Reserves room for the call and returns `None`, or returns why the call is not stored. Also notes any earlier call that it
-    /// replaces.
+    /// Reserves room for the call and returns `None`, or returns why the call is not stored. Also notes any
+    /// earlier call that it replaces.
     fn reserve_or_refuse(&mut self, call: &SealedCall, change: &Change<'_>) -> Option<Acceptance> {
         let mut failed_call_to_erase = None;
         let mut taken_key = None;
@@ -373,8 +379,8 @@ impl PendingInserts {
         database.execute("UPDATE tollgate_store SET last_seq = $1", values![self.last_seq])
     }
 
-    /// Chooses the call's queue, and creates it if necessary. Returns the queue and the number of calls that it has accepted
-    /// before.
+    /// Chooses the call's queue, and creates it if necessary. Returns the queue and the number of calls that
+    /// it has accepted before.
     fn assign_queue(&mut self, call: &SealedCall, change: &mut Change<'_>) -> Result<(QueueId, i64)> {
         let queues_left = self.queues_left_by_family.entry(call.family).or_default();
         let gets_own_queue = self.accepted_by_queue.contains_key(&call.own_queue) || *queues_left > 0;

@@ -1,10 +1,12 @@
 //! Records the attempts to send a deferred call, so that two tasks never make the same attempt.
 //!
-//! Beginning an attempt is a compare-and-swap: it succeeds only if the call's attempt number has not changed since the call was
-//! loaded. It stores the task's random id, and only that task can end the attempt. So a task whose commit has failed, or whose
-//! proxy was wrongly declared dead, cannot undo another task's work. Every step may be repeated after an error.
+//! Beginning an attempt is a compare-and-swap: it succeeds only if the call's attempt number has not changed
+//! since the call was loaded. It stores the task's random id, and only that task can end the attempt. So a
+//! task whose commit has failed, or whose proxy was wrongly declared dead, cannot undo another task's work.
+//! Every step may be repeated after an error.
 //!
-//! A task loads a call, begins the [`Attempt`], sends the request, and then finishes the call or puts it back into its queue. Each of these changes is a [`Step`], which the writer checks and commits.
+//! A task loads a call, begins the [`Attempt`], sends the request, and then finishes the call or puts it back
+//! into its queue. Each of these changes is a [`Step`], which the writer checks and commits.
 
 use std::{iter, time::Duration};
 
@@ -54,7 +56,8 @@ pub struct Attempt {
     last_ended: i64,
     /// Whether the store may have the call as `sending`.
     is_begun: bool,
-    /// Whether ending the attempt adds to the queue's count of requests. In a batch, this is set for only one call.
+    /// Whether ending the attempt adds to the queue's count of requests. In a batch, this is set for only one
+    /// call.
     pub counts_request: bool,
     /// A hash that is equal for calls that may be merged into one batch. It is stored when the attempt ends.
     pub batch: Option<i64>,
@@ -74,9 +77,9 @@ impl Store {
 
     /// Reads calls for sending, in their order.
     pub async fn load_all(&self, ids: Vec<CallId>) -> Result<Vec<Option<LoadedCall>>> {
-        // After the usual columns come a blocked call of the same chain, the encrypted request, and the token that replaces
-        // the call's own token, if there is one. `chain <> 0` leaves out unordered calls, and `BETWEEN` instead of `=`
-        // makes PostgreSQL use the right index.
+        // After the usual columns come a blocked call of the same chain, the encrypted request, and the token
+        // that replaces the call's own token, if there is one. `chain <> 0` leaves out unordered calls, and
+        // `BETWEEN` instead of `=` makes PostgreSQL use the right index.
         let select = select_calls!(
             ", (SELECT other.seq FROM tollgate_calls AS other WHERE other.chain = tollgate_calls.chain AND other.chain <> 0
                     AND other.state BETWEEN {blocked} AND {blocked} LIMIT 1),
@@ -121,12 +124,14 @@ impl Store {
         let own_token = row.bytes();
         let body = key.open(id.nonce, Part::RequestBody, &row.bytes())?;
 
-        // Prefer the queue's Tollgate token, with which an operator has replaced the tokens of its calls when resuming the queue.
+        // Prefer the queue's Tollgate token, with which an operator has replaced the tokens of its calls when
+        // resuming the queue.
         let queue_token = row.bytes();
         if !queue_token.is_empty() {
             match key.open_value(queue, Part::QueueToken, &queue_token) {
                 Ok(token) => return Ok(LoadedRequest { head, body, token: Some(token) }),
-                // The calls themselves are intact. If their own token is rejected, the queue pauses and asks for a new token.
+                // The calls themselves are intact. If their own token is rejected, the queue pauses and asks
+                // for a new token.
                 Err(_) => damage::report("token of a line", queue),
             }
         }
@@ -157,7 +162,8 @@ impl Attempt {
         self.is_begun
     }
 
-    /// Commits that the call is being sent. Returns false if the call must not be sent, because it was cancelled, paused or taken.
+    /// Commits that the call is being sent. Returns false if the call must not be sent, because it was
+    /// cancelled, paused or taken.
     pub async fn begin(&mut self) -> Result<bool> {
         let begun = self.commit_step(Action::Begin).await;
         // After `Unavailable`, the commit may have succeeded.
@@ -165,8 +171,8 @@ impl Attempt {
         begun
     }
 
-    /// Begins this attempt and the `others` of its batch. One transaction does it all, because the permit must be used promptly.
-    /// Returns false if any of the calls must not be sent.
+    /// Begins this attempt and the `others` of its batch. One transaction does it all, because the permit
+    /// must be used promptly. Returns false if any of the calls must not be sent.
     pub async fn begin_with(&mut self, others: &mut [Attempt]) -> Result<bool> {
         if others.is_empty() {
             return self.begin().await;
@@ -189,7 +195,8 @@ impl Attempt {
         Ok(have_all_begun)
     }
 
-    /// Lets the call wait again, for at least `delay`. The vendor must not have performed it, or it must be safe to repeat.
+    /// Lets the call wait again, for at least `delay`. The vendor must not have performed it, or it must be
+    /// safe to repeat.
     pub async fn put_back(&mut self, delay: Duration) -> Result<()> {
         let is_changed = self.commit_step(Action::PutBack { delay: millis(delay) }).await?;
         if is_changed && self.is_begun {
@@ -199,9 +206,11 @@ impl Attempt {
         Ok(())
     }
 
-    /// Lets the next call of the chain go first. If the vendor performs that call, this call fails with `outcome` and `body`.
+    /// Lets the next call of the chain go first. If the vendor performs that call, this call fails with
+    /// `outcome` and `body`.
     ///
-    /// Returns false, and changes nothing, if no call is next, or if `needs_repeatable` is set and that call is not safe to repeat.
+    /// Returns false, and changes nothing, if no call is next, or if `needs_repeatable` is set and that call
+    /// is not safe to repeat.
     pub async fn step_aside(&self, outcome: &Outcome, body: &[u8], needs_repeatable: bool) -> Result<bool> {
         let ending = FinalState::new(&self.store.shared, self.id, State::Failed, outcome, body);
         self.commit_step(Action::StepAside { ending, needs_repeatable }).await

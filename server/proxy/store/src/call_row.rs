@@ -34,7 +34,8 @@ pub struct CallRow {
     pub callback: CallbackState,
     /// The number of the last attempt.
     pub attempt: i64,
-    /// Whether an attempt may have taken effect although it has not succeeded, such as one that got 504 or is in flight.
+    /// Whether an attempt may have taken effect although it has not succeeded, such as one that got 504 or is
+    /// in flight.
     pub has_uncertain_attempt: bool,
     /// The random id of the task that is making the attempt.
     pub task: Option<i64>,
@@ -188,7 +189,8 @@ pub fn first_calls(database: &mut dyn Database, chains: impl Iterator<Item = i64
     Ok(found.into_iter().flatten().map(|mut row| CallRow::read(&mut row)).collect())
 }
 
-/// The key of a write that has no idempotency key: the random part of its id, which no caller will use. `None` outside a chain.
+/// The key of a write that has no idempotency key: the random part of its id, which no caller will use.
+/// `None` outside a chain.
 pub fn placeholder_key(id: CallId, chain: Option<i64>) -> Option<i64> {
     chain.map(|_| id.nonce)
 }

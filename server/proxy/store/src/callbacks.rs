@@ -13,7 +13,8 @@ pub struct Callback {
     pub id: CallId,
     /// The number of earlier deliveries, all of which have failed or were interrupted.
     pub tries: u32,
-    /// When the call finished. This tells its results apart, because a call that a person retries finishes again.
+    /// When the call finished. This tells its results apart, because a call that a person retries finishes
+    /// again.
     pub finished_at: i64,
     /// The size of the result.
     pub bytes: u64,
@@ -33,8 +34,9 @@ pub enum Delivery {
 }
 
 impl Store {
-    /// Claims up to `max` due callbacks to the server `receiver`. A *webhook* is one path at that server, and `busy` has the
-    /// hashes of the webhooks to skip. A claimed callback is due again after `lease`, unless its delivery is recorded.
+    /// Claims up to `max` due callbacks to the server `receiver`. A *webhook* is one path at that server, and
+    /// `busy` has the hashes of the webhooks to skip. A claimed callback is due again after `lease`, unless
+    /// its delivery is recorded.
     pub async fn claim_callbacks(
         &self,
         receiver: &str,
@@ -72,7 +74,8 @@ impl Store {
                 Delivery::RetryIn(delay) => (CallbackState::Pending, Some(change.now + millis(delay))),
                 Delivery::Abandoned => (CallbackState::Failed, None),
             };
-            // Update only a callback that is still pending (`callback = 1`) for the same result (`finished_at`).
+            // Update only a callback that is still pending (`callback = 1`) for the same result
+            // (`finished_at`).
             change.database.execute(
                 "UPDATE tollgate_calls SET callback = $3, callback_at = $4 WHERE seq = $1 AND finished_at = $2 AND callback = 1",
                 values![callback.id.seq, callback.finished_at, state as i64, next_at],
@@ -81,8 +84,8 @@ impl Store {
         self.writer.write(record).await
     }
 
-    /// The number of pending callbacks that have failed at least three times. The query asks for more than three tries, because
-    /// `callback_tries` includes a delivery that is still in flight.
+    /// The number of pending callbacks that have failed at least three times. The query asks for more than
+    /// three tries, because `callback_tries` includes a delivery that is still in flight.
     pub async fn failing_callbacks(&self) -> Result<u64> {
         let count = "SELECT COUNT(*) FROM tollgate_calls WHERE callback_at > 0 AND callback_tries > 3";
         self.reader.read(move |database, _| Ok(database.query_one(count, values![])?.integer() as u64)).await
@@ -101,7 +104,8 @@ struct DueCallback {
     webhook: i64,
 }
 
-/// Postpones each callback that is still due by `lease`, so that other proxies skip it, and returns these callbacks.
+/// Postpones each callback that is still due by `lease`, so that other proxies skip it, and returns these
+/// callbacks.
 fn claim(change: &mut Change<'_>, due: Vec<DueCallback>, lease: Duration) -> Result<Vec<Callback>> {
     let ids: Vec<_> = due.iter().map(|callback| callback.id).collect();
     let calls = change.calls(&ids)?;

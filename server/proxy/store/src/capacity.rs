@@ -1,7 +1,7 @@
 //! Decides whether the store has room for a new call, or for the response to a stored call.
 //!
-//! The settings bound the unfinished calls and the stored bytes, for each team and in total. An SQLite store also leaves some
-//! of its disk free.
+//! The settings bound the unfinished calls and the stored bytes, for each team and in total. An SQLite store
+//! also leaves some of its disk free.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::{
     sql::{Database, values},
 };
 
-/// An SQLite store accepts no call if its disk has less free space. The rest is for responses, and for a node on the same disk.
+/// An SQLite store accepts no call if its disk has less free space. The rest is for responses, and for a node
+/// on the same disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A bound on what the store accepts.
@@ -29,7 +30,8 @@ pub enum CapacityLimit {
 }
 
 impl Store {
-    /// How full the store is, from 0 to 1, measured by the bound that is closest to being reached. At 1, the store refuses calls.
+    /// How full the store is, from 0 to 1, measured by the bound that is closest to being reached. At 1, the
+    /// store refuses calls.
     pub async fn used_share(&self) -> Result<f64> {
         self.reader.read(|database, shared| Ok(Usage::read(database)?.used_share(&shared.settings))).await
     }
@@ -37,9 +39,10 @@ impl Store {
 
 /// Whether the store has room for more responses, so that a team's calls may be sent.
 ///
-/// Responses may fill up to twice the configured bytes, because a full store could otherwise never drain. A team also stops
-/// halfway between its own bound and the total bound, so that it cannot fill the store for all teams. With bounds of 8 GiB
-/// for a team and 20 GiB in total, a team stops at 14 GiB, and all teams stop at 40 GiB.
+/// Responses may fill up to twice the configured bytes, because a full store could otherwise never drain. A
+/// team also stops halfway between its own bound and the total bound, so that it cannot fill the store for
+/// all teams. With bounds of 8 GiB for a team and 20 GiB in total, a team stops at 14 GiB, and all teams stop
+/// at 40 GiB.
 pub(crate) fn fits_responses(
     settings: &Settings,
     team_bytes: u64,

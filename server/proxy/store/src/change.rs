@@ -1,11 +1,12 @@
-//! A write transaction. Every change to a stored call goes through it, because such a change affects other rows too:
+//! A write transaction. Every change to a stored call goes through it, because such a change affects other
+//! rows too:
 //!
 //! * The call's queue and its team keep counts of their calls.
 //! * If the call is part of a chain, the next write is `blocked` until this call has finished.
 //!   As an exception, a later write may *overtake* a failing write: it is tried ahead of its turn.
 //!
-//! [`Change::save`] writes the call's row at once, and only notes these effects. [`Change::apply_side_effects`] applies them
-//! before the commit, once for each queue and chain.
+//! [`Change::save`] writes the call's row at once, and only notes these effects.
+//! [`Change::apply_side_effects`] applies them before the commit, once for each queue and chain.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,9 +45,11 @@ pub struct Change<'a> {
     pub attempts: Option<i64>,
     /// Whether this transaction has changed the store's key.
     pub has_rotated: bool,
-    /// Whether this transaction has ended the hold on OAuth refreshes. The writer lets refreshes continue only after the commit.
+    /// Whether this transaction has ended the hold on OAuth refreshes. The writer lets refreshes continue
+    /// only after the commit.
     pub has_resumed_refreshes: bool,
-    /// The id of the last tenant that was checked for an old key. The writer keeps it only if this transaction commits.
+    /// The id of the last tenant that was checked for an old key. The writer keeps it only if this
+    /// transaction commits.
     pub last_resealed_tenant: Option<i64>,
 
     /// The changes to each queue's counts that are not written yet.
@@ -70,7 +73,8 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Reads the calls with these ids that exist. Each is returned once, because saving a row twice would count its change twice.
+    /// Reads the calls with these ids that exist. Each is returned once, because saving a row twice would
+    /// count its change twice.
     pub fn calls(&mut self, ids: &[CallId]) -> Result<Vec<CallRow>> {
         let id_values = BTreeSet::from_iter(ids).into_iter().map(CallId::as_values).collect();
         let found = self
@@ -126,7 +130,8 @@ impl<'a> Change<'a> {
     pub fn finish(&mut self, before: &CallRow, mut after: CallRow, final_state: FinalState) -> Result<()> {
         let state = final_state.state;
         after.has_uncertain_attempt |= final_state.is_partial;
-        // The vendor has performed a part of this call, so the earlier writes that it has overtaken must not follow it.
+        // The vendor has performed a part of this call, so the earlier writes that it has overtaken must not
+        // follow it.
         if before.is_overtaking() && final_state.is_partial {
             self.fail_overtaken(before)?;
         }

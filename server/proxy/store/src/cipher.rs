@@ -1,9 +1,11 @@
 //! Encrypts the parts of a call, and hashes the values by which the store looks calls up.
 //!
-//! A *part* is one stored value, such as the body of a request. To *seal* it is to encrypt it, and to *open* it is to decrypt it.
+//! A *part* is one stored value, such as the body of a request. To *seal* it is to encrypt it, and to *open*
+//! it is to decrypt it.
 //!
-//! Each part is encrypted with ChaCha20-Poly1305 under its own key, which is derived from a random salt. So no number of calls can
-//! repeat a nonce. The derivation includes the call's random number and the kind of part, so parts cannot be swapped.
+//! Each part is encrypted with ChaCha20-Poly1305 under its own key, which is derived from a random salt. So
+//! no number of calls can repeat a nonce. The derivation includes the call's random number and the kind of
+//! part, so parts cannot be swapped.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -27,7 +29,8 @@ pub struct Key {
     material: KeyMaterial,
 }
 
-/// The bytes of a `Key`. They are kept because a rotation must store them, and an `hmac::Key` does not reveal them.
+/// The bytes of a `Key`. They are kept because a rotation must store them, and an `hmac::Key` does not reveal
+/// them.
 #[derive(Clone, Encode, Decode)]
 pub(crate) struct KeyMaterial {
     #[n(0)]
@@ -95,8 +98,9 @@ impl Key {
         i64::from_le_bytes(first_bytes(hash.sign())) | 1
     }
 
-    /// Encrypts `data`, and returns the salt, the ciphertext and the tag. `owner` identifies the row that the data belongs to,
-    /// such as a call's random number or a queue's id. Decryption needs the same `owner` and `part`.
+    /// Encrypts `data`, and returns the salt, the ciphertext and the tag. `owner` identifies the row that the
+    /// data belongs to, such as a call's random number or a queue's id. Decryption needs the same `owner` and
+    /// `part`.
     pub(crate) fn seal(&self, owner: i64, part: Part, data: &[u8]) -> Bytes {
         let salt: [u8; SALT_BYTES] = rand::random();
         let mut sealed = Vec::with_capacity(SALT_BYTES + data.len() + CHACHA20_POLY1305.tag_len());

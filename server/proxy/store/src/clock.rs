@@ -21,7 +21,8 @@ impl Clock {
         }
     }
 
-    /// Sets the clock to the time that the database has reported at the start of a transaction, and returns the clock's time.
+    /// Sets the clock to the time that the database has reported at the start of a transaction, and returns
+    /// the clock's time.
     pub fn synchronize(&self, database_now: Millis) -> Millis {
         match self {
             Clock::Database { offset } => {

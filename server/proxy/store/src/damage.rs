@@ -1,7 +1,7 @@
 //! Logs stored values that cannot be read.
 //!
-//! A damaged value must not fail a whole read or transaction, because other calls share those. So the store marks or skips the
-//! value, and logs it here.
+//! A damaged value must not fail a whole read or transaction, because other calls share those. So the store
+//! marks or skips the value, and logs it here.
 
 use std::{collections::BTreeSet, fmt::Display};
 

@@ -24,7 +24,8 @@ const MATCHES_NO_ROW: i64 = -1;
 pub struct StoredResult {
     /// The call's state.
     pub state: State,
-    /// Whether the call was [superseded](Store::supersede): its import has run again, so its data may be out of date.
+    /// Whether the call was [superseded](Store::supersede): its import has run again, so its data may be out
+    /// of date.
     pub is_superseded: bool,
     /// When the call finished.
     pub finished_at: Option<Millis>,
@@ -96,8 +97,8 @@ impl StoredResult {
 }
 
 impl Store {
-    /// Reads results in the order of `ids`, and stops once their total size reaches `bytes_max`. An entry is `None` if its call
-    /// does not exist.
+    /// Reads results in the order of `ids`, and stops once their total size reaches `bytes_max`. An entry is
+    /// `None` if its call does not exist.
     pub async fn results(&self, mut ids: Vec<CallId>, bytes_max: usize) -> Result<Vec<Option<StoredResult>>> {
         let size_query = "SELECT result_bytes FROM tollgate_calls WHERE seq = $1 AND nonce = $2";
         let count = self.count_to_reach(size_query, &ids, bytes_max).await?;
@@ -114,8 +115,8 @@ impl Store {
         self.reader.read(move |database, shared| records(database, shared, &ids)).await
     }
 
-    /// Reads request and response bodies in the order of `records`, and stops once their total size reaches `bytes_max`. A
-    /// response is empty if the call was retried or erased after its record was read.
+    /// Reads request and response bodies in the order of `records`, and stops once their total size reaches
+    /// `bytes_max`. A response is empty if the call was retried or erased after its record was read.
     pub async fn bodies(&self, records: &[Record], bytes_max: usize) -> Result<Vec<Bodies>> {
         let size_query =
             "SELECT request_bytes + result_bytes FROM tollgate_calls WHERE seq = $1 AND nonce = $2";
@@ -142,7 +143,8 @@ impl Store {
         Ok(bodies)
     }
 
-    /// How many of the calls it takes to reach `bytes_max`. `size_query` is the SQL query for the size of one call.
+    /// How many of the calls it takes to reach `bytes_max`. `size_query` is the SQL query for the size of one
+    /// call.
     async fn count_to_reach(
         &self,
         size_query: &'static str,
@@ -162,7 +164,8 @@ impl Store {
         Ok(ids.len())
     }
 
-    /// Reads the body of a call's response. `None` if the call no longer has the result that `record` describes.
+    /// Reads the body of a call's response. `None` if the call no longer has the result that `record`
+    /// describes.
     pub async fn response_body(&self, record: &Record) -> Result<Option<Bytes>> {
         let select = "SELECT body FROM tollgate_results JOIN tollgate_calls USING (seq) WHERE seq = $1 AND finished_at = $2";
         let values = values![record.id.seq, record.finished_at];
@@ -175,7 +178,8 @@ impl Store {
         body.map(Some)
     }
 
-    /// The newest dead letters of each queue: up to `max` calls that are `failed`, and up to `max` that are `unknown`.
+    /// The newest dead letters of each queue: up to `max` calls that are `failed`, and up to `max` that are
+    /// `unknown`.
     pub async fn dead_letters(&self, queues: Vec<QueueId>, max: usize) -> Result<Vec<Record>> {
         // `BETWEEN` instead of `=` makes PostgreSQL use the index on `(line, state, seq)`.
         let select = "SELECT seq, nonce FROM tollgate_calls WHERE line = $1 AND state BETWEEN $2 AND $2 ORDER BY state DESC, seq DESC LIMIT $3";

@@ -3,12 +3,13 @@
 //! The lock is a set of columns in
 //! the grant's row, because a connection pooler would not allow a transaction to stay open during a refresh.
 //!
-//! The lock has no timeout, because its holder may already have used a single-use refresh token. Another proxy takes it over only
-//! if the holder is dead. The holder must be gone from `tollgate_proxies`, and either its database connection has ended, or the
-//! new proxy has the same name and so is its restart.
+//! The lock has no timeout, because its holder may already have used a single-use refresh token. Another
+//! proxy takes it over only if the holder is dead. The holder must be gone from `tollgate_proxies`, and
+//! either its database connection has ended, or the new proxy has the same name and so is its restart.
 //!
-//! In the row, `holder` is the id of the locking proxy, and `task` is a random id of the lock. Both are 0 while the grant is
-//! unlocked. `version` starts at 0, and rises whenever the vendor replaces the refresh token.
+//! In the row, `holder` is the id of the locking proxy, and `task` is a random id of the lock. Both are 0
+//! while the grant is unlocked. `version` starts at 0, and rises whenever the vendor replaces the refresh
+//! token.
 
 use bytes::Bytes;
 
@@ -20,15 +21,15 @@ use crate::{
     sql::{Database, values},
 };
 
-/// Selects a grant's tokens and three facts about the lock's holder: its name, its id if it is still in `tollgate_proxies`, and
-/// the pid of its *backend*, the PostgreSQL process that serves its connection.
+/// Selects a grant's tokens and three facts about the lock's holder: its name, its id if it is still in
+/// `tollgate_proxies`, and the pid of its *backend*, the PostgreSQL process that serves its connection.
 ///
 /// A backend that still runs keeps the lock alive. The query ignores it in three cases:
 ///
 /// * The asking proxy (`$2`) has the holder's name, so the holder has been restarted.
 /// * The process has started after the lock was taken, so it only reuses the pid.
-/// * The process was active in the last two seconds, as when a pooler has passed it on to other clients. This weak evidence is
-///   enough only at version 0, where the vendor has never replaced the refresh token.
+/// * The process was active in the last two seconds, as when a pooler has passed it on to other clients. This
+///   weak evidence is enough only at version 0, where the vendor has never replaced the refresh token.
 const SELECT_HOLDER: &str = "
     SELECT tokens, holder_name, (SELECT id FROM tollgate_proxies WHERE id = holder),
         (SELECT CAST(pid AS BIGINT) FROM pg_stat_activity
@@ -38,7 +39,8 @@ const SELECT_HOLDER: &str = "
 
 const UNLOCK: &str = "UPDATE tollgate_grants SET holder = 0, holder_name = '', task = 0, backend = 0 WHERE id = $1 AND task = $2";
 
-/// The result of trying to lock a grant in a working store. The error tells the operator why the grant cannot be locked.
+/// The result of trying to lock a grant in a working store. The error tells the operator why the grant cannot
+/// be locked.
 type OrRefusal<T> = std::result::Result<T, String>;
 
 /// A task's lock on a grant. Dropping it ends the lock.
@@ -47,7 +49,8 @@ pub struct GrantLock {
     grant: String,
     /// A random id for this lock, which the row stores while it is locked.
     task: i64,
-    /// Whether `drop` must unlock the row. It starts as true, because a failed or cancelled write may still have taken the lock.
+    /// Whether `drop` must unlock the row. It starts as true, because a failed or cancelled write may still
+    /// have taken the lock.
     must_unlock: bool,
 }
 
@@ -99,8 +102,8 @@ impl Store {
         Ok(saved)
     }
 
-    /// Locks a grant, and returns its tokens, which are empty at first. The outer error is a failure of the store. The inner
-    /// error says why the grant cannot be locked, such as who has the lock.
+    /// Locks a grant, and returns its tokens, which are empty at first. The outer error is a failure of the
+    /// store. The inner error says why the grant cannot be locked, such as who has the lock.
     pub async fn lock_grant(&self, grant: String) -> Result<std::result::Result<(GrantLock, Bytes), String>> {
         let task = rand::random_range(1..=i64::MAX);
         self.shared.grant_tasks.lock().insert(task);
@@ -114,8 +117,8 @@ impl Store {
 impl GrantLock {
     /// Saves the grant's tokens, or erases the grant if `tokens` is empty.
     ///
-    /// A `version` above the stored version is saved even if the lock was lost. An equal version is saved only while this task
-    /// has the lock, and a lower version is ignored.
+    /// A `version` above the stored version is saved even if the lock was lost. An equal version is saved
+    /// only while this task has the lock, and a lower version is ignored.
     pub async fn save(&self, version: i64, tokens: Bytes) -> Result<()> {
         let grant = self.grant.clone();
         let task = self.task;
@@ -139,8 +142,8 @@ impl GrantLock {
 }
 
 impl Drop for GrantLock {
-    /// Unlocks the grant in the background, and deletes its row if it has no tokens. If that fails, [`end_lost_locks`] unlocks it
-    /// later.
+    /// Unlocks the grant in the background, and deletes its row if it has no tokens. If that fails,
+    /// [`end_lost_locks`] unlocks it later.
     fn drop(&mut self) {
         let grant = std::mem::take(&mut self.grant);
         let task = self.task;
@@ -156,7 +159,8 @@ impl Drop for GrantLock {
     }
 }
 
-/// Ends this proxy's locks whose tasks have ended. It runs at each new connection, because an error or a failover can lose an unlock.
+/// Ends this proxy's locks whose tasks have ended. It runs at each new connection, because an error or a
+/// failover can lose an unlock.
 pub(crate) fn end_lost_locks(database: &mut dyn Database, shared: &Shared) -> Result<()> {
     for mut row in
         database.query("SELECT id, task FROM tollgate_grants WHERE holder = $1", values![shared.proxy])?
@@ -170,7 +174,8 @@ pub(crate) fn end_lost_locks(database: &mut dyn Database, shared: &Shared) -> Re
     Ok(())
 }
 
-/// Takes the lock for `task` unless another holder may still be refreshing the grant. Returns the decrypted tokens.
+/// Takes the lock for `task` unless another holder may still be refreshing the grant. Returns the decrypted
+/// tokens.
 fn try_lock(change: &mut Change<'_>, grant: &str, task: i64) -> Result<OrRefusal<Bytes>> {
     let id = row_id(change.shared, grant);
     let own_name = &change.shared.settings.proxy_name;

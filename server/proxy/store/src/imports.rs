@@ -1,8 +1,9 @@
-//! Keeps an import's results and idempotency keys past their normal expiry, so that a second run can skip the input that was
-//! already sent.
+//! Keeps an import's results and idempotency keys past their normal expiry, so that a second run can skip the
+//! input that was already sent.
 //!
-//! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may span several queues, and ends when all its calls have finished. When one of its calls is finally erased, the idempotency key
-//! moves to `tollgate_keys`.
+//! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may
+//! span several queues, and ends when all its calls have finished. When one of its calls is finally erased,
+//! the idempotency key moves to `tollgate_keys`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,7 +25,8 @@ const POSTPONEMENT_MIN: Millis = 60_000;
 
 /// After its end, an import keeps its keys for this long.
 pub(crate) const KEYS_KEPT: Millis = 30 * DAY;
-/// After its end, an import stays in `tollgate_imports` for this long, so that a second run can be warned that the keys are gone.
+/// After its end, an import stays in `tollgate_imports` for this long, so that a second run can be warned
+/// that the keys are gone.
 pub(crate) const REMEMBERED: Millis = 400 * DAY;
 
 /// Counts the erased calls of an import on one resource.
@@ -70,8 +72,8 @@ impl Store {
     }
 }
 
-/// Called when a queue is created. If the queue belongs to an import, that import is running again, so this resets its count of
-/// expired keys.
+/// Called when a queue is created. If the queue belongs to an import, that import is running again, so this
+/// resets its count of expired keys.
 pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &QueueLabels) -> Result<()> {
     if !labels.is_import() {
         return Ok(());
@@ -108,7 +110,8 @@ pub(crate) fn expire(change: &mut Change<'_>, calls: &[CallRow]) -> Result<Vec<C
             change.save(call, CallRow { expires_at, ..call.clone() })?;
             continue;
         }
-        // A second run sends a failed row again, so its key ends here. But it may have overwritten an earlier row.
+        // A second run sends a failed row again, so its key ends here. But it may have overwritten an earlier
+        // row.
         let has_failed = call.state() == State::Failed;
         if has_failed && call.may_have_written() {
             let key = placeholder_key(call.id, call.chain);
@@ -192,8 +195,8 @@ fn last_active_at(change: &mut Change<'_>, labels: &QueueLabels) -> Result<Milli
     Ok(change.database.query_one(select, values![&labels.consumer, &labels.team, change.now])?.integer())
 }
 
-/// Copies the idempotency key of a call that is about to be erased to `tollgate_keys`, and counts it in the import's row.
-/// Does nothing for a call without a key, whose `idempotency_key` is 0.
+/// Copies the idempotency key of a call that is about to be erased to `tollgate_keys`, and counts it in the
+/// import's row. Does nothing for a call without a key, whose `idempotency_key` is 0.
 fn keep_key(change: &mut Change<'_>, call: &CallRow, labels: &QueueLabels, active_at: Millis) -> Result<()> {
     let id = id(change.shared, labels);
     change.database.execute(

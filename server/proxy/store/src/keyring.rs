@@ -1,11 +1,12 @@
 //! Rotates the store's encryption key while its proxies keep running. Each heartbeat advances the rotation.
 //!
-//! The operator restarts each proxy with both the new key and the old key. The proxies encrypt with the old key until every
-//! running proxy has the new key. The store then saves a *keyring*: the old keys, encrypted with the new key. The old keys are
-//! still needed to decrypt existing calls, and to compute the keyed hashes by which rows are looked up.
+//! The operator restarts each proxy with both the new key and the old key. The proxies encrypt with the old
+//! key until every running proxy has the new key. The store then saves a *keyring*: the old keys, encrypted
+//! with the new key. The old keys are still needed to decrypt existing calls, and to compute the keyed hashes
+//! by which rows are looked up.
 //!
-//! OAuth tokens are encrypted with the new key at their next refresh. The secrets of tenants are re-encrypted ("resealed") in
-//! batches.
+//! OAuth tokens are encrypted with the new key at their next refresh. The secrets of tenants are re-encrypted
+//! ("resealed") in batches.
 
 use std::{mem, sync::Arc};
 
@@ -21,7 +22,8 @@ use crate::{
 /// The tenants that one heartbeat encrypts again.
 const RESEALED_MAX: i64 = 500;
 
-/// A value is normally encrypted together with the id of its row. A store has only one keyring, so its id is fixed.
+/// A value is normally encrypted together with the id of its row. A store has only one keyring, so its id is
+/// fixed.
 const KEYRING_ID: i64 = 0;
 
 /// A proxy's copy of the store's keys.
@@ -57,8 +59,8 @@ pub fn load(database: &mut dyn Database, shared: &Shared) -> Result<()> {
     };
     let is_pending = stored_fingerprint != fingerprint(new_key);
     if is_pending {
-        // `for_parts` lists the keys for stored values, and only the first one encrypts. Append the new key for decryption,
-        // because another proxy may start to encrypt with it before this proxy does.
+        // `for_parts` lists the keys for stored values, and only the first one encrypts. Append the new key
+        // for decryption, because another proxy may start to encrypt with it before this proxy does.
         material.for_parts.extend(&new_key.material().for_parts);
     }
     let loaded = Keyring { key: Arc::new(Key::from_material(material)), is_rotation_pending: is_pending };
@@ -77,11 +79,13 @@ pub fn advance_rotation(change: &mut Change<'_>) -> Result<()> {
 
 /// Switches the store to the new key once all proxies have that key.
 ///
-/// Proxies only start to use the new key in a later transaction, because the transaction that stores it may still fail.
+/// Proxies only start to use the new key in a later transaction, because the transaction that stores it may
+/// still fail.
 fn switch_to_new_key(change: &mut Change<'_>) -> Result<()> {
     let shared = change.shared;
     let new_key = &shared.settings.key;
-    // An earlier heartbeat of this transaction has switched the key. Do not load that key before it is committed.
+    // An earlier heartbeat of this transaction has switched the key. Do not load that key before it is
+    // committed.
     if change.has_rotated {
         return Ok(());
     }
@@ -98,7 +102,8 @@ fn switch_to_new_key(change: &mut Change<'_>) -> Result<()> {
         return Ok(());
     }
 
-    // Move the new key, which `load` has appended, to the front. Only the first key encrypts, but all keys decrypt.
+    // Move the new key, which `load` has appended, to the front. Only the first key encrypts, but all keys
+    // decrypt.
     let mut material: KeyMaterial = shared.key().material().clone();
     material.for_parts.rotate_right(1);
     let sealed_keyring = new_key.seal_value(KEYRING_ID, Part::Keyring, material);
@@ -109,7 +114,8 @@ fn switch_to_new_key(change: &mut Change<'_>) -> Result<()> {
     )
 }
 
-/// Encrypts some tenants again that still have an earlier key. Each run of a proxy goes through all tenants once.
+/// Encrypts some tenants again that still have an earlier key. Each run of a proxy goes through all tenants
+/// once.
 fn reseal_tenants(change: &mut Change<'_>) -> Result<()> {
     let database = &mut *change.database;
     let shared = change.shared;

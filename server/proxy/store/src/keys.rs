@@ -1,7 +1,8 @@
 //! Finds the earlier call that has an idempotency key.
 //!
-//! A caller may submit the same deferred call twice. The store compares hashes to tell such a repeat from a different request
-//! that reuses the key. The keys of a bulk import outlive their calls: they move from `tollgate_calls` to `tollgate_keys`.
+//! A caller may submit the same deferred call twice. The store compares hashes to tell such a repeat from a
+//! different request that reuses the key. The keys of a bulk import outlive their calls: they move from
+//! `tollgate_calls` to `tollgate_keys`.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ pub struct ExistingCall {
 pub enum Difference {
     /// The method, path, query or body differs.
     Request,
-    /// The request is equal, but the caller's vendor credential differs, so the call may be for another account.
+    /// The request is equal, but the caller's vendor credential differs, so the call may be for another
+    /// account.
     Credential,
 }
 
@@ -69,7 +71,8 @@ impl Store {
 }
 
 impl Identity {
-    /// Hashes a call with the store's secret key. Idempotency keys are scoped to a team, a resource and an account.
+    /// Hashes a call with the store's secret key. Idempotency keys are scoped to a team, a resource and an
+    /// account.
     pub fn of(
         NewCall { labels, idempotency_scope, inherits_keys, credential_hash, head, body, .. }: &NewCall,
         secret: &Key,
@@ -93,7 +96,8 @@ impl CallsByKey {
         identities: impl Iterator<Item = Identity>,
     ) -> Result<CallsByKey> {
         // One statement reads both tables, so it cannot miss a key that is just moving from one to the other.
-        // The constant after `state` is `is_erased`. An erased call has 0 for its queue and for `is_superseded`.
+        // The constant after `state` is `is_erased`. An erased call has 0 for its queue and for
+        // `is_superseded`.
         let select = "SELECT idempotency_key, request_hash, credential, seq, nonce, state, CAST(0 AS BIGINT), line, chain, is_superseded,
                 (SELECT consumer FROM tollgate_lines WHERE id = line) FROM tollgate_calls WHERE idempotency_key = $1 AND idempotency_key <> 0
             UNION ALL SELECT idempotency_key, request_hash, credential, seq, nonce, state, CAST(1 AS BIGINT), 0, chain, 0,

@@ -7,35 +7,42 @@
 //!
 //! # Terms
 //!
-//! * A *deferred call* is an HTTP request that the proxy stores, and sends to the vendor once the limits allow it. It is *open*
-//!   until it has finished.
-//! * A *queue* is a [`CallQueue`]. A *problem* pauses it for a time, and a *hold* stops it until an operator resumes it.
-//! * A *chain* is a sequence of writes that must be sent in order, such as the updates of one record. Only its first open call is
-//!   not `blocked`.
-//! * A *dead letter* is a call that has ended as `failed` or `unknown`. It is kept so that an operator can retry it.
+//! * A *deferred call* is an HTTP request that the proxy stores, and sends to the vendor once the limits
+//!   allow it. It is *open* until it has finished.
+//! * A *queue* is a [`CallQueue`]. A *problem* pauses it for a time, and a *hold* stops it until an operator
+//!   resumes it.
+//! * A *chain* is a sequence of writes that must be sent in order, such as the updates of one record. Only
+//!   its first open call is not `blocked`.
+//! * A *dead letter* is a call that has ended as `failed` or `unknown`. It is kept so that an operator can
+//!   retry it.
 //! * A *tenant* is a customer with its own vendor account, and a *grant* is one OAuth authorization.
 //!
 //! # Modules
 //!
 //! * [`accept`] stores calls.
 //! * [`queues`] lets one proxy at a time claim a queue, and [`attempt`] records each attempt to send a call.
-//! * [`overtake`] tries the next call of a chain if the first call keeps failing, to tell a faulty call from a failing vendor.
+//! * [`overtake`] tries the next call of a chain if the first call keeps failing, to tell a faulty call from
+//!   a failing vendor.
 //! * [`callbacks`] keeps the results that are still to be delivered.
-//! * [`keys`] finds the earlier call with an idempotency key, and [`imports`] keeps results and keys for as long as an import needs them.
-//! * [`grants`] keeps OAuth tokens, [`tenants`] the secrets of customers, and [`keyring`] the keys that a rotation has replaced.
-//! * [`refresh_hold`] stops a restored backup from using refresh tokens that the vendor may have replaced since.
+//! * [`keys`] finds the earlier call with an idempotency key, and [`imports`] keeps results and keys for as
+//!   long as an import needs them.
+//! * [`grants`] keeps OAuth tokens, [`tenants`] the secrets of customers, and [`keyring`] the keys that a
+//!   rotation has replaced.
+//! * [`refresh_hold`] stops a restored backup from using refresh tokens that the vendor may have replaced
+//!   since.
 //! * [`find`], [`scan`], [`operate`] and [`pauses`] serve operators.
 //! * [`upkeep`] recovers the calls of dead proxies and erases expired calls.
 //! * [`damage`] logs the values that cannot be read.
 //! * [`relocate`](mod@relocate) moves a store from SQLite to PostgreSQL.
 //!
-//! Both databases run the same SQL ([`sql`]), one write transaction at a time. The [`writer`] puts all writes that are ready into one
-//! transaction, so that they share a disk sync.
+//! Both databases run the same SQL ([`sql`]), one write transaction at a time. The [`writer`] puts all writes
+//! that are ready into one transaction, so that they share a disk sync.
 //!
-//! **Invariant:** a call is committed as `sending` before it is sent, and that commit succeeds only once for each attempt. Claims on
-//! queues only avoid wasted permits. Safety does not depend on them, or on any clock.
+//! **Invariant:** a call is committed as `sending` before it is sent, and that commit succeeds only once for
+//! each attempt. Claims on queues only avoid wasted permits. Safety does not depend on them, or on any clock.
 //!
-//! **Invariant:** paths, headers, bodies, tokens and error messages reach the database only encrypted ([`cipher`]).
+//! **Invariant:** paths, headers, bodies, tokens and error messages reach the database only encrypted
+//! ([`cipher`]).
 
 mod accept;
 mod attempt;
@@ -139,7 +146,8 @@ pub struct Settings {
     pub key: Key,
     /// The key that `key` is to replace.
     pub old_key: Option<Key>,
-    /// The proxy's host and port. A proxy that starts under this name takes over the calls of its predecessor at once.
+    /// The proxy's host and port. A proxy that starts under this name takes over the calls of its predecessor
+    /// at once.
     pub proxy_name: String,
     /// The bounds for all teams together.
     pub total: Bounds,
@@ -149,7 +157,8 @@ pub struct Settings {
     pub keep_results: Duration,
     /// How long a call is kept after it has failed, or has ended with an unknown outcome.
     pub keep_dead_letters: Duration,
-    /// Whether to pause all queues and hold all OAuth refreshes at startup, as for a store that was restored from a copy.
+    /// Whether to pause all queues and hold all OAuth refreshes at startup, as for a store that was restored
+    /// from a copy.
     pub starts_paused: bool,
 }
 
@@ -179,7 +188,8 @@ struct Shared {
     id: AtomicI64,
     /// The store's keys. They are known once the database has been reached.
     keyring: RwLock<Keyring>,
-    /// The progress of re-encryption after a key rotation: the id of the last tenant that was checked. `None` once all are checked.
+    /// The progress of re-encryption after a key rotation: the id of the last tenant that was checked. `None`
+    /// once all are checked.
     last_resealed_tenant: Mutex<Option<i64>>,
     /// The ids of this proxy's tasks that may hold the database lock for refreshing an OAuth token.
     grant_tasks: Mutex<BTreeSet<i64>>,
@@ -198,8 +208,8 @@ impl Store {
         self.shared.is_newly_restored.swap(false, Relaxed)
     }
 
-    /// Opens the store, and creates or migrates its tables. If a PostgreSQL server cannot be reached, that happens at the first
-    /// operation that reaches it.
+    /// Opens the store, and creates or migrates its tables. If a PostgreSQL server cannot be reached, that
+    /// happens at the first operation that reaches it.
     pub async fn open(settings: Settings) -> Result<Store> {
         Store::open_with_clock(settings, Clock::Database { offset: 0.into() }).await
     }
@@ -246,8 +256,8 @@ impl Store {
         self.shared.now()
     }
 
-    /// The key that encrypts the calls. Do not hash with it while `id()` is 0: after a rotation, the hashing key must first be
-    /// loaded from the database.
+    /// The key that encrypts the calls. Do not hash with it while `id()` is 0: after a rotation, the hashing
+    /// key must first be loaded from the database.
     pub fn key(&self) -> Arc<Key> {
         self.shared.key()
     }

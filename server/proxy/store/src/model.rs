@@ -166,8 +166,8 @@ impl Position {
     pub(crate) fn new(queue: &CallQueue, place: i64, blocker: Option<&CallQueue>) -> Position {
         let unfinished = queue.counts.open() as i64;
         let finished = queue.accepted - unfinished;
-        // Assume that the oldest calls have finished: if 10 calls came before this one, and 7 have finished, 3 are ahead. Calls
-        // can finish out of order, so keep the estimate within what is possible.
+        // Assume that the oldest calls have finished: if 10 calls came before this one, and 7 have finished,
+        // 3 are ahead. Calls can finish out of order, so keep the estimate within what is possible.
         let other_unfinished = unfinished - 1;
         let ahead = (place - finished).min(other_unfinished).max(0) as u64;
         Position {
@@ -207,8 +207,9 @@ pub struct CallQueue {
     pub id: QueueId,
     /// The queue's labels.
     pub labels: QueueLabels,
-    /// Whether this is the overflow queue for its labels. Calls with equal labels normally get a queue for each operation, subject
-    /// or credential. Once there are too many such queues, further calls share this queue.
+    /// Whether this is the overflow queue for its labels. Calls with equal labels normally get a queue for
+    /// each operation, subject or credential. Once there are too many such queues, further calls share this
+    /// queue.
     pub is_overflow_queue: bool,
     /// The cost of a typical call. The proxy encodes it, and the store does not interpret it.
     pub demand: String,
@@ -216,7 +217,8 @@ pub struct CallQueue {
     pub counts: Counts,
     /// The calls that have finished since the queue was last idle.
     pub finished: u64,
-    /// The recent throughput in finished calls per second. `None` until the queue has been busy for long enough to measure it.
+    /// The recent throughput in finished calls per second. `None` until the queue has been busy for long
+    /// enough to measure it.
     pub pace: Option<f64>,
     /// For how long the pace has been measured.
     pub paced_for: Millis,
@@ -224,10 +226,11 @@ pub struct CallQueue {
     pub requests: u64,
     /// When the oldest unfinished call was accepted. It is set only by `Store::queues`.
     pub oldest_accepted_at: Option<Millis>,
-    /// The queue that this queue waits for. It is set only by `Store::queues`, and only if all unfinished calls of this queue are
-    /// blocked by earlier writes.
+    /// The queue that this queue waits for. It is set only by `Store::queues`, and only if all unfinished
+    /// calls of this queue are blocked by earlier writes.
     pub blocker: Option<QueueId>,
-    /// A code that says why a person must resume the queue, such as `PAUSED` or `RESTORED`. Empty if the queue runs.
+    /// A code that says why a person must resume the queue, such as `PAUSED` or `RESTORED`. Empty if the
+    /// queue runs.
     pub hold: String,
     /// A code that says why the queue waits, such as `CREDENTIAL_REJECTED`. Empty if it does not.
     pub problem: String,
@@ -289,7 +292,8 @@ impl State {
         State::Unknown,
     ];
 
-    /// Reads the column `state` of a call. An invalid value is logged and read as `Unknown`, because the call may have been sent.
+    /// Reads the column `state` of a call. An invalid value is logged and read as `Unknown`, because the call
+    /// may have been sent.
     pub(crate) fn read(row: &mut Row, call: CallId) -> State {
         let Some(state) = State::ALL.get(row.integer() as usize) else {
             damage::report("state", call);

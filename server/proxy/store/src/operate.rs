@@ -15,15 +15,18 @@ use crate::{
 pub struct CancelCounts {
     /// The calls that are now cancelled.
     pub calls: u64,
-    /// The calls that are being sent right now. Each is cancelled later, unless its current attempt gives it a final result.
+    /// The calls that are being sent right now. Each is cancelled later, unless its current attempt gives it
+    /// a final result.
     pub in_flight: u64,
 }
 
 impl Store {
-    /// Queues dead letters and cancelled calls again, and resets their counts of tries. Returns how many calls were queued. Skips
-    /// *superseded* calls, whose data may be out of date because of a later write or a later run of their import.
+    /// Queues dead letters and cancelled calls again, and resets their counts of tries. Returns how many
+    /// calls were queued. Skips *superseded* calls, whose data may be out of date because of a later write or
+    /// a later run of their import.
     ///
-    /// `new_token` may return a Tollgate access token to use instead of the call's stored token, which may have been revoked.
+    /// `new_token` may return a Tollgate access token to use instead of the call's stored token, which may
+    /// have been revoked.
     pub async fn retry(
         &self,
         ids: Vec<CallId>,
@@ -46,7 +49,8 @@ impl Store {
         self.writer.write(retry).await
     }
 
-    /// Cancels the calls that are in one of the `states`. A dead letter becomes a cancelled call too, and loses its result.
+    /// Cancels the calls that are in one of the `states`. A dead letter becomes a cancelled call too, and
+    /// loses its result.
     pub async fn cancel(&self, ids: Vec<CallId>, states: &[State]) -> Result<CancelCounts> {
         let states = states.to_vec();
         let cancel = move |change: &mut Change<'_>| {
@@ -55,7 +59,8 @@ impl Store {
                 match call.phase {
                     // Nothing is left to cancel.
                     Phase::Finished(State::Succeeded | State::Cancelled) => {}
-                    // An attempt in flight cannot be stopped, so only mark the call. It is cancelled instead of being retried.
+                    // An attempt in flight cannot be stopped, so only mark the call. It is cancelled instead
+                    // of being retried.
                     Phase::Sending { proxy, due, .. } => {
                         change.save(call, call.with(Phase::Sending { proxy, due, is_cancelled: true }))?;
                         cancelled.in_flight += 1;
@@ -76,9 +81,10 @@ impl Change<'_> {
     /// Ends a call as `Cancelled`, with a message that says how far the call had got.
     pub fn cancel(&mut self, call: &CallRow) -> Result<()> {
         let is_partial = call.state().is_dead() && was_partly_performed(self, call)?;
-        // Free the idempotency key, so that the caller can submit the call again. Keep the key if a repeat could do
-        // harm: if the outcome is unknown, or if the store was restored from a copy and may not know that it was sent.
-        // In the SQL, the key 0 means no key, and the hold `RESTORED` marks a queue of such a restored store.
+        // Free the idempotency key, so that the caller can submit the call again. Keep the key if a repeat
+        // could do harm: if the outcome is unknown, or if the store was restored from a copy and may not know
+        // that it was sent. In the SQL, the key 0 means no key, and the hold `RESTORED` marks a queue of such
+        // a restored store.
         if call.state() != State::Unknown {
             let key = if call.may_have_written() { placeholder_key(call.id, call.chain) } else { None };
             self.database.execute(
@@ -126,7 +132,8 @@ fn retryable_calls(change: &mut Change<'_>, ids: &[CallId]) -> Result<Vec<CallRo
     calls.retain(|call| call.state().is_dead() || call.state() == State::Cancelled);
     calls.retain(|call| !superseded.contains(&call.id));
 
-    // Skip calls whose bodies were erased when their tenant was removed. An encrypted body is otherwise never empty.
+    // Skip calls whose bodies were erased when their tenant was removed. An encrypted body is otherwise never
+    // empty.
     let select_erased = "SELECT seq FROM tollgate_requests WHERE seq = $1 AND length(body) = 0";
     let parameters = calls.iter().map(|call| values![call.id.seq]).collect();
     let mut retryable = Vec::new();
@@ -138,8 +145,9 @@ fn retryable_calls(change: &mut Change<'_>, ids: &[CallId]) -> Result<Vec<CallRo
     Ok(retryable)
 }
 
-/// Returns the row of a finished call, reset for a retry. The attempt number grows, so that a late result of the last attempt is
-/// ignored. A call in a chain of ordered writes starts as blocked, and `Change::apply_side_effects` unblocks it when it is first.
+/// Returns the row of a finished call, reset for a retry. The attempt number grows, so that a late result of
+/// the last attempt is ignored. A call in a chain of ordered writes starts as blocked, and
+/// `Change::apply_side_effects` unblocks it when it is first.
 fn reopened(call: &CallRow) -> CallRow {
     let is_in_chain = call.chain.is_some();
     let has_callback = call.callback != CallbackState::None;

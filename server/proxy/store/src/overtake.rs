@@ -1,9 +1,10 @@
 //! Keeps one failing write from blocking its chain forever.
 //!
-//! Suppose that write A keeps failing, and write B waits behind it. Either A is faulty, or the vendor would reject any call. To
-//! find out, A *steps aside*: it stores its last response and becomes `blocked`, and B *overtakes* it. B may step aside for C in
-//! turn. If the vendor performs the overtaking call, the overtaken calls were faulty, and end as failed. Otherwise A is first
-//! again: `Change::save` calls `end_overtaking`, and `Change::apply_side_effects` then unblocks the chain's first call.
+//! Suppose that write A keeps failing, and write B waits behind it. Either A is faulty, or the vendor would
+//! reject any call. To find out, A *steps aside*: it stores its last response and becomes `blocked`, and B
+//! *overtakes* it. B may step aside for C in turn. If the vendor performs the overtaking call, the overtaken
+//! calls were faulty, and end as failed. Otherwise A is first again: `Change::save` calls `end_overtaking`,
+//! and `Change::apply_side_effects` then unblocks the chain's first call.
 //!
 //! In the SQL, chain 0 means "no chain". The index on chains leaves out chain 0, so a query must say
 //! `chain <> 0` to use it. `BETWEEN` instead of `=` makes PostgreSQL choose that index.
@@ -27,11 +28,11 @@ impl CallRow {
 }
 
 impl Change<'_> {
-    /// Blocks the failing `call`, and lets the next call of its chain go first. `after` is the row to save for `call`, and
-    /// `ending` is the result that it keeps if it ends as failed.
+    /// Blocks the failing `call`, and lets the next call of its chain go first. `after` is the row to save
+    /// for `call`, and `ending` is the result that it keeps if it ends as failed.
     ///
-    /// Returns false, and changes nothing, if there is no next call, if the next call is in another queue, or if
-    /// `needs_repeatable` is set and the next call is not safe to repeat.
+    /// Returns false, and changes nothing, if there is no next call, if the next call is in another queue, or
+    /// if `needs_repeatable` is set and the next call is not safe to repeat.
     pub fn step_aside(
         &mut self,
         call: &CallRow,
@@ -63,10 +64,11 @@ impl Change<'_> {
             State::Waiting => after.phase = Phase::Blocked,
             // The call was or may have been performed, so the earlier writes must not be sent after it.
             State::Succeeded | State::Unknown => self.fail_overtaken(call)?,
-            // The call has stepped aside in turn, so the next overtaking call decides about the overtaken calls.
+            // The call has stepped aside in turn, so the next overtaking call decides about the overtaken
+            // calls.
             State::Blocked => {}
-            // This does not show that the overtaken calls are faulty, so they are tried again. The exception is a call that the
-            // vendor has performed in part: `Change::finish` has then failed them already.
+            // This does not show that the overtaken calls are faulty, so they are tried again. The exception
+            // is a call that the vendor has performed in part: `Change::finish` has then failed them already.
             State::Cancelled | State::Failed => {}
             // `Change::save` does not end the overtaking while the attempt is in flight.
             State::Sending => {}
@@ -81,7 +83,8 @@ impl Change<'_> {
         );
         let first_seq = overtaker.first_overtaken_seq();
         let overtaken = self.select(select, values![overtaker.chain, first_seq, overtaker.id.seq])?;
-        // Skip calls without a stored result. They have not stepped aside, but were just queued again by an operator.
+        // Skip calls without a stored result. They have not stepped aside, but were just queued again by an
+        // operator.
         for call in overtaken.iter().filter(|call| call.result_bytes > 0) {
             self.finish_with_stored_result(call, call.clone(), State::Failed)?;
         }

@@ -1,11 +1,11 @@
 //! Pauses and resumes queues at an operator's request.
 //!
-//! A pause sets the
-//! hold of the matching queues. It must also apply to queues that are created later, so each pause or resume command is stored as
-//! an *order*. The newest order that matches a new queue decides whether it starts paused. Only an administrator's
-//! order ends an administrator's pause.
+//! A pause sets the hold of the matching queues. It must also apply to queues that are created later, so each
+//! pause or resume command is stored as an *order*. The newest order that matches a new queue decides whether
+//! it starts paused. Only an administrator's order ends an administrator's pause.
 //!
-//! A proxy also pauses a queue by itself, for a time, if the queue has a problem such as an unreachable vendor.
+//! A proxy also pauses a queue by itself, for a time, if the queue has a problem such as an unreachable
+//! vendor.
 
 use minicbor::{Decode, Encode};
 use tollgate_model::{ResourceName, ResourcePattern, glob::matches};
@@ -14,7 +14,8 @@ use crate::{
     CallQueue, QueueLabels, Result, Store, change::Change, cipher::Part, damage, queues, sql::values,
 };
 
-/// The most orders that are kept for one team. When an old pause is evicted, the queues that it has already paused stay paused.
+/// The most orders that are kept for one team. When an old pause is evicted, the queues that it has already
+/// paused stay paused.
 const ORDERS_MAX: usize = 1_000;
 
 /// A time after which no call is due.
@@ -32,7 +33,8 @@ pub struct Selector {
     /// A team.
     #[n(2)]
     pub team: Option<String>,
-    /// The patterns of the resources that the operator's access token covers. Queues of other resources are never selected.
+    /// The patterns of the resources that the operator's access token covers. Queues of other resources are
+    /// never selected.
     #[n(3)]
     pub covered: Option<Vec<String>>,
     /// Whether the operator is an administrator.
@@ -45,7 +47,8 @@ struct Order {
     seq: i64,
     selector: Selector,
     is_paused: bool,
-    /// The selector cannot be decrypted. The order applies to no new queue, and the next order for all queues deletes it.
+    /// The selector cannot be decrypted. The order applies to no new queue, and the next order for all queues
+    /// deletes it.
     is_damaged: bool,
 }
 
@@ -73,8 +76,8 @@ impl Selector {
         patterns.iter().any(|text| ResourcePattern::new(text).is_ok_and(|pattern| pattern.matches(&name)))
     }
 
-    /// Whether this selector matches every queue that `other` matches. Patterns are only compared as text, so the result may be a
-    /// false negative.
+    /// Whether this selector matches every queue that `other` matches. Patterns are only compared as text, so
+    /// the result may be a false negative.
     fn includes(&self, other: &Selector) -> bool {
         let covers_everything =
             self.covered.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| pattern == "**"));
@@ -85,7 +88,8 @@ impl Selector {
     }
 }
 
-/// Whether `name` is the resource or a template for it. For example, `hubspot/*` is a template for `hubspot/acme`.
+/// Whether `name` is the resource or a template for it. For example, `hubspot/*` is a template for
+/// `hubspot/acme`.
 pub fn has_resource(name: &str, resource: &str) -> bool {
     name == resource
         || name.strip_suffix('*').is_some_and(|prefix| prefix.ends_with('/') && resource.starts_with(prefix))
@@ -97,8 +101,9 @@ impl Store {
         let pause = move |change: &mut Change<'_>| {
             let mut queues = queues::all(change.database, change.shared)?;
             queues.retain(|queue| selector.selects(&queue.labels));
-            // A store that looks like a restored backup holds all its queues. If that proves to be a false alarm, each queue gets
-            // its `earlier_hold` back. Set that column too, so that the queue then stays paused.
+            // A store that looks like a restored backup holds all its queues. If that proves to be a false
+            // alarm, each queue gets its `earlier_hold` back. Set that column too, so that the queue then
+            // stays paused.
             let set_hold = "UPDATE tollgate_lines SET hold = CASE WHEN hold = '' THEN 'PAUSED' ELSE hold END, earlier_hold = 'PAUSED' WHERE id = $1";
             for queue in &queues {
                 change.database.execute(set_hold, values![queue.id])?;
@@ -111,7 +116,8 @@ impl Store {
         self.writer.write(pause).await
     }
 
-    /// Ends all pauses of the selected queues, including those that a proxy has begun. Returns how many unfinished calls they have.
+    /// Ends all pauses of the selected queues, including those that a proxy has begun. Returns how many
+    /// unfinished calls they have.
     ///
     /// `new_token` may return the secret of a token that replaces those of a queue's calls.
     pub async fn resume(
@@ -157,8 +163,8 @@ fn restart_queue(change: &mut Change<'_>, queue: &CallQueue) -> Result<()> {
         "UPDATE tollgate_lines SET hold = '', paused_until = 0, due_at = $2, paced = 0, pace_since = $2 WHERE id = $1",
         values![queue.id, change.now],
     )?;
-    // If the queue had a problem, cancel the retry delays that it has caused. The affected calls are near the front,
-    // so 1000 calls are enough.
+    // If the queue had a problem, cancel the retry delays that it has caused. The affected calls are near the
+    // front, so 1000 calls are enough.
     let cancel_delays_after = if queue.problem.is_empty() { END_OF_TIME } else { change.now };
     // `BETWEEN` instead of `=` makes PostgreSQL use the index on `(line, state, seq)`.
     change.database.execute(
@@ -168,8 +174,8 @@ fn restart_queue(change: &mut Change<'_>, queue: &CallQueue) -> Result<()> {
     )
 }
 
-/// Whether a new queue starts paused. Schema 1 stored no orders, so if no order matches, this looks for a paused queue with the
-/// same labels. `family` is the hash of those labels.
+/// Whether a new queue starts paused. Schema 1 stored no orders, so if no order matches, this looks for a
+/// paused queue with the same labels. `family` is the hash of those labels.
 pub(crate) fn is_paused(change: &mut Change<'_>, labels: &QueueLabels, family: i64) -> Result<bool> {
     let orders = read_orders(change)?;
     if let Some(order) = orders.iter().rfind(|order| !order.is_damaged && order.selector.selects(labels)) {
@@ -203,7 +209,8 @@ fn store_order(change: &mut Change<'_>, selector: &Selector, kind: OrderKind) ->
     )
 }
 
-/// Deletes the orders that a new order for `selector` overrides or evicts. Returns whether an order to pause remains.
+/// Deletes the orders that a new order for `selector` overrides or evicts. Returns whether an order to pause
+/// remains.
 fn delete_obsolete_orders(change: &mut Change<'_>, orders: &[Order], selector: &Selector) -> Result<bool> {
     let may_delete = |order: &Order| selector.by_administrator || !order.selector.by_administrator;
     // Make room for the new order, if the team has the maximum number of orders.

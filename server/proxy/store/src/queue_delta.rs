@@ -8,7 +8,8 @@ use crate::{
     sql::{Database, Value, values},
 };
 
-/// If a queue gets new calls after being empty for this long, its count of finished calls and its pace are reset.
+/// If a queue gets new calls after being empty for this long, its count of finished calls and its pace are
+/// reset.
 const IDLE_AFTER: Millis = 60_000;
 
 /// The pace of a queue is measured over one to two of these periods.
@@ -75,8 +76,9 @@ impl QueueDelta {
             )?;
         }
 
-        // If the queue's last call has finished, clear its problem, its pause and the time of its next permit (`turn_at`).
-        // `hold` says why an operator must resume the queue. Clear it only if the reason is a restore or a missing credential.
+        // If the queue's last call has finished, clear its problem, its pause and the time of its next permit
+        // (`turn_at`). `hold` says why an operator must resume the queue. Clear it only if the reason is a
+        // restore or a missing credential.
         if unfinished_delta < 0 {
             database.execute(
                 "UPDATE tollgate_lines SET hold = CASE WHEN hold IN ('RESTORED', 'NO_CREDENTIAL') THEN '' ELSE hold END, problem = '', paused_until = 0,
@@ -114,8 +116,8 @@ impl QueueDelta {
             )?;
         }
 
-        // Count the finished calls. If the pace spans more than two periods, scale it down to one period, so that old calls fade
-        // out. For example, 300 calls in three minutes become 100 calls in one minute.
+        // Count the finished calls. If the pace spans more than two periods, scale it down to one period, so
+        // that old calls fade out. For example, 300 calls in three minutes become 100 calls in one minute.
         if self.finished > 0 {
             database.execute(
                 "UPDATE tollgate_lines SET finished = finished + $4, active_at = $2,

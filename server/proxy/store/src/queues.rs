@@ -1,13 +1,15 @@
 //! Reads queues, and assigns each queue to one proxy at a time.
 //!
-//! A proxy *claims* a queue, sends the calls that are *due* (not waiting for a retry delay), and then *releases* the queue.
+//! A proxy *claims* a queue, sends the calls that are *due* (not waiting for a retry delay), and then
+//! *releases* the queue.
 //!
 //! In the SQL:
 //!
 //! * `owner = 0` means unclaimed, and an empty `hold` or `problem` means that the queue has none.
 //! * `turn_at` is when the queue's next permit is expected.
 //! * Calls with the same `chain` must be sent in order. `chain = 0` means unordered.
-//! * Queries say `state BETWEEN {waiting} AND {waiting}` instead of `state = {waiting}`, so that PostgreSQL uses the index on `(line, state, seq)`.
+//! * Queries say `state BETWEEN {waiting} AND {waiting}` instead of `state = {waiting}`, so that PostgreSQL
+//!   uses the index on `(line, state, seq)`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,7 +62,8 @@ pub struct ReadyCall {
     pub attempts: u64,
     /// Whether it is safe to repeat.
     pub is_repeatable: bool,
-    /// Whether this call is sent out of order, ahead of an earlier write that keeps failing. See `overtake.rs`.
+    /// Whether this call is sent out of order, ahead of an earlier write that keeps failing. See
+    /// `overtake.rs`.
     pub is_overtaking: bool,
     /// When it was accepted.
     pub accepted_at: Millis,
@@ -84,8 +87,9 @@ pub struct Pause {
 impl Store {
     /// All queues, each with the time at which its oldest unfinished call was accepted.
     pub async fn queues(&self) -> Result<Vec<CallQueue>> {
-        // Select two extra columns. The first is the acceptance time of the oldest unfinished call. The second is set only if all
-        // unfinished calls are blocked: the queue of the write that the first of them waits for.
+        // Select two extra columns. The first is the acceptance time of the oldest unfinished call. The
+        // second is set only if all unfinished calls are blocked: the queue of the write that the first of
+        // them waits for.
         let all = select_queues!(
             ", (SELECT MIN(accepted_at) FROM tollgate_calls WHERE seq IN (
                 (SELECT seq FROM tollgate_calls WHERE line = id AND state BETWEEN {waiting} AND {waiting} ORDER BY state, seq LIMIT 1),
@@ -109,8 +113,8 @@ impl Store {
         self.reader.read(read).await
     }
 
-    /// Claims up to `max` queues that have a call that is due, starting with those that have waited longest. `is_wanted` selects
-    /// the queues that this proxy can serve.
+    /// Claims up to `max` queues that have a call that is due, starting with those that have waited longest.
+    /// `is_wanted` selects the queues that this proxy can serve.
     pub async fn claim(&self, max: usize, is_wanted: impl Fn(&CallQueue) -> bool) -> Result<Vec<CallQueue>> {
         let due = select_queues!(
             "FROM tollgate_lines WHERE owner IN (0, $2) AND waiting > 0 AND hold = '' AND due_at <= $1 AND paused_until <= $1
@@ -128,14 +132,16 @@ impl Store {
         self.writer.write(move |change| claim(change, wanted)).await
     }
 
-    /// The first `max` calls of a queue that are due. `None` if this proxy has lost the queue, or the queue has a hold.
+    /// The first `max` calls of a queue that are due. `None` if this proxy has lost the queue, or the queue
+    /// has a hold.
     pub async fn ready(&self, queue: QueueId, max: usize) -> Result<Option<Vec<ReadyCall>>> {
         let read = move |database: &mut dyn Database, shared: &Shared| {
             let owned = "SELECT id FROM tollgate_lines WHERE id = $1 AND owner = $2 AND hold = ''";
             if database.query(owned, values![queue, shared.proxy])?.is_empty() {
                 return Ok(None);
             }
-            // With `state = {waiting}`, PostgreSQL may follow the primary key, past all calls that have finished.
+            // With `state = {waiting}`, PostgreSQL may follow the primary key, past all calls that have
+            // finished.
             let rows = database.query(
                 select_ready!(
                     "WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND due_at <= $2 ORDER BY state, seq LIMIT $3"
@@ -147,9 +153,9 @@ impl Store {
         self.reader.read(read).await
     }
 
-    /// Returns up to `max` due calls, newest first, going backwards from a `fraction` of the queue: 0.0 is its oldest
-    /// waiting call, and 1.0 its newest. The proxy uses this to probe a failing vendor with calls from different parts of the
-    /// queue.
+    /// Returns up to `max` due calls, newest first, going backwards from a `fraction` of the queue: 0.0 is
+    /// its oldest waiting call, and 1.0 its newest. The proxy uses this to probe a failing vendor with calls
+    /// from different parts of the queue.
     pub async fn ready_before(&self, queue: QueueId, fraction: f64, max: usize) -> Result<Vec<ReadyCall>> {
         let select_ends =
             "SELECT (SELECT seq FROM tollgate_calls WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} ORDER BY state, seq LIMIT 1),
@@ -181,7 +187,8 @@ impl Store {
         Ok(calls)
     }
 
-    /// Gives up a queue. Any proxy can claim it when its next call is due and the `pause` is over. Calls in flight stay this proxy's.
+    /// Gives up a queue. Any proxy can claim it when its next call is due and the `pause` is over. Calls in
+    /// flight stay this proxy's.
     pub async fn release(&self, queue: QueueId, pause: Option<Pause>) -> Result<()> {
         self.writer.write(move |change| release(change, queue, pause)).await
     }
@@ -217,7 +224,8 @@ pub(crate) fn by_id(
     Ok(rows.map(|mut row| read_queue(&mut row, shared)).map(|queue| (queue.id, queue)).collect())
 }
 
-/// Makes this proxy the owner of the `wanted` queues, and returns them. Skips queues that another proxy has just claimed or paused.
+/// Makes this proxy the owner of the `wanted` queues, and returns them. Skips queues that another proxy has
+/// just claimed or paused.
 fn claim(change: &mut Change<'_>, wanted: Vec<CallQueue>) -> Result<Vec<CallQueue>> {
     let update = "UPDATE tollgate_lines SET owner = $2 WHERE id = $1 AND owner IN (0, $2) AND paused_until <= $3 RETURNING id";
     let parameter_sets =
@@ -323,8 +331,8 @@ fn read_queue(row: &mut Row, shared: &Shared) -> CallQueue {
         problem_since: row.integer(),
         next_permit_at: row.integer(),
         accepted: row.integer(),
-        // This column is `family`, the hash of the labels alone. Only the overflow queue has that hash as its id. Calls share
-        // that queue once their labels have too many queues.
+        // This column is `family`, the hash of the labels alone. Only the overflow queue has that hash as its
+        // id. Calls share that queue once their labels have too many queues.
         is_overflow_queue: row.integer() == id,
         requests: row.integer() as u64,
         paced_for,

@@ -1,4 +1,5 @@
-//! The thread that runs all reads. It has its own connection, so that a long read delays no commit, and connects again after an error.
+//! The thread that runs all reads. It has its own connection, so that a long read delays no commit, and
+//! connects again after an error.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,8 @@ enum Read {
     Other(Box<dyn FnOnce(&mut Connection) + Send>),
 }
 
-/// One caller's look-up. `runs` has a list of parameters for each execution of the query, and the reply has a result for each.
+/// One caller's look-up. `runs` has a list of parameters for each execution of the query, and the reply has a
+/// result for each.
 struct LookUp {
     runs: Vec<Vec<Value>>,
     reply: Reply<Vec<Option<Row>>>,
@@ -62,7 +64,8 @@ impl Reader {
     ) -> Result<T> {
         let read = |reply: Reply<T>| {
             Read::Other(Box::new(move |connection| {
-                // Skip the read if its caller has stopped waiting. Such reads pile up while the database is unreachable.
+                // Skip the read if its caller has stopped waiting. Such reads pile up while the database is
+                // unreachable.
                 if !reply.is_closed() {
                     let _ = reply.send(connection.run(work));
                 }

@@ -1,9 +1,10 @@
 //! Suspends ("holds") OAuth token refreshes while the store may be a restored copy.
 //!
-//! A refresh token can often be used only once. A copy of the store could reuse a token that the original has spent, or spend a
-//! token that the original still needs. So refreshes wait until an operator resumes them.
+//! A refresh token can often be used only once. A copy of the store could reuse a token that the original has
+//! spent, or spend a token that the original still needs. So refreshes wait until an operator resumes them.
 //!
-//! The hold is in the database, so it applies to all proxies and survives restarts. Each proxy reads it with each heartbeat.
+//! The hold is in the database, so it applies to all proxies and survives restarts. Each proxy reads it with
+//! each heartbeat.
 
 use tracing::{info, warn};
 
@@ -18,7 +19,8 @@ use crate::{
 pub enum RefreshHold {
     /// No refresh waits.
     None = 0,
-    /// The store looks like a copy. Background refreshes of unused tokens wait, but a token that a call needs is still refreshed.
+    /// The store looks like a copy. Background refreshes of unused tokens wait, but a token that a call needs
+    /// is still refreshed.
     Idle = 1,
     /// All refreshes wait, because an operator has declared the store a copy with `--store-paused`.
     All = 2,
@@ -67,7 +69,8 @@ pub(crate) fn undo(database: &mut dyn Database) -> Result<()> {
     database.execute("UPDATE tollgate_store SET refresh_hold = earlier_refresh_hold", values![])
 }
 
-/// Reads the hold, and logs a change. Only the writer thread calls this, so an older reading never replaces a newer one.
+/// Reads the hold, and logs a change. Only the writer thread calls this, so an older reading never replaces a
+/// newer one.
 pub(crate) fn load(database: &mut dyn Database, shared: &Shared) -> Result<()> {
     let hold = match database.query_one("SELECT refresh_hold FROM tollgate_store", values![])?.integer() {
         0 => RefreshHold::None,

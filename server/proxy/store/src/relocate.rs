@@ -1,8 +1,8 @@
 //! Moves a store from SQLite to PostgreSQL. The rows stay encrypted, and the store keeps its id and its key.
 //!
-//! **Invariant:** at most one of the two databases can send calls. The rows are copied in one transaction, and the file is
-//! marked as moved before that transaction commits. If the move is interrupted between those two commits, neither database works
-//! until the move is repeated.
+//! **Invariant:** at most one of the two databases can send calls. The rows are copied in one transaction,
+//! and the file is marked as moved before that transaction commits. If the move is interrupted between those
+//! two commits, neither database works until the move is repeated.
 
 use std::mem;
 
@@ -15,8 +15,8 @@ use crate::{
 const BATCH_ROWS_MAX: usize = 2_000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Selects the tables to copy. The migrations are left out, because the target runs its own. The proxies are left out, so that
-/// the first proxy on the target treats them as dead and recovers their calls in flight.
+/// Selects the tables to copy. The migrations are left out, because the target runs its own. The proxies are
+/// left out, so that the first proxy on the target treats them as dead and recovers their calls in flight.
 const TABLES: &str = "SELECT name FROM sqlite_schema
     WHERE type = 'table' AND name LIKE 'tollgate%' AND name NOT IN ('tollgate_migrations', 'tollgate_proxies')";
 
@@ -34,9 +34,11 @@ pub enum Relocation {
     AlreadyMoved,
 }
 
-/// Moves the store of a stopped proxy. This function blocks, and must not run on an async runtime's own thread.
+/// Moves the store of a stopped proxy. This function blocks, and must not run on an async runtime's own
+/// thread.
 ///
-/// A file that may be a copy, such as a backup, moves only with `accepts_copy`, because its original may still be in use.
+/// A file that may be a copy, such as a backup, moves only with `accepts_copy`, because its original may
+/// still be in use.
 pub fn relocate(from: &Location, to: &Location, key: &Key, accepts_copy: bool) -> Result<Relocation> {
     let (Location::Sqlite(file), Location::Postgres(url)) = (from, to) else {
         return Err(refusal("a store moves only from an SQLite file to a postgres:// URL"));
@@ -56,7 +58,8 @@ pub fn relocate(from: &Location, to: &Location, key: &Key, accepts_copy: bool) -
     let target_name = to.to_string();
     let has_earlier_run = !source_state.moved_to.is_empty();
 
-    // Accept an existing store only if an earlier run has copied it from this file. Then only the final mark may be missing.
+    // Accept an existing store only if an earlier run has copied it from this file. Then only the final mark
+    // may be missing.
     if let Some(mut existing) = target.query("SELECT id FROM tollgate_store", values![])?.pop() {
         let existing_id = existing.integer();
         let is_from_earlier_run = has_earlier_run && existing_id == source_state.id;
@@ -66,7 +69,8 @@ pub fn relocate(from: &Location, to: &Location, key: &Key, accepts_copy: bool) -
         mark_complete(&mut source)?;
         return Ok(Relocation::AlreadyMoved);
     }
-    // Refuse a second move, because the earlier target may have sent calls that the file still lists as waiting.
+    // Refuse a second move, because the earlier target may have sent calls that the file still lists as
+    // waiting.
     let has_other_target = has_earlier_run && source_state.moved_to != target_name;
     if source_state.is_move_complete || has_other_target {
         return Err(refusal(&format!("the store has already moved to {}", source_state.moved_to)));
@@ -110,8 +114,8 @@ impl SourceState {
                 "its calls are encrypted with another key; name that key's file with --store-key-file",
             ));
         }
-        // Detect a copy: the file is not the one that was last opened, or it knows of fewer attempts to send calls than
-        // the lock file next to it, which counts them too.
+        // Detect a copy: the file is not the one that was last opened, or it knows of fewer attempts to send
+        // calls than the lock file next to it, which counts them too.
         let is_other_file = stored_identity != source.identity()?;
         let lacks_attempts = stored_attempts < source.read_attempt_count()?;
         Ok(SourceState {
@@ -136,10 +140,12 @@ fn copy_store(source: &mut Sqlite, target: &mut Postgres, source_state: &SourceS
     for mut table in source.query(TABLES, values![])? {
         copy_table(source, target, &table.text())?;
     }
-    // After an interrupted run, the copied row is already marked as moved, which would disable the target too.
+    // After an interrupted run, the copied row is already marked as moved, which would disable the target
+    // too.
     target.execute("UPDATE tollgate_store SET moved_to = ''", values![])?;
     if !source_state.may_be_copy {
-        // Record the target's own identity. Proxies treat a database as a restored copy if its recorded identity differs.
+        // Record the target's own identity. Proxies treat a database as a restored copy if its recorded
+        // identity differs.
         let identity = target.identity()?;
         target.execute("UPDATE tollgate_identity SET identity = $1", values![&identity])?;
     }

@@ -1,12 +1,13 @@
 //! Queries that make it safe to run a bulk import again.
 //!
-//! Suppose that an update of a contact fails, and a later update of that contact succeeds. Retrying the first update would bring
-//! back old data. Such a call is *superseded*, and is never retried.
+//! Suppose that an update of a contact fails, and a later update of that contact succeeds. Retrying the first
+//! update would bring back old data. Such a call is *superseded*, and is never retried.
 //!
-//! Here, a *write* is a call that is unfinished or [may have written](CallRow::may_have_written). The writes to one vendor record
-//! form a chain, whose index has only calls with an idempotency key. So a write without one has a placeholder. When
-//! the writes of an import expire, their keys move from `tollgate_calls` to `tollgate_keys`, so queries read both tables.
-//! The indexes on chains leave out chain 0, which means "no chain", so a query must say `chain <> 0` to use them.
+//! Here, a *write* is a call that is unfinished or [may have written](CallRow::may_have_written). The writes
+//! to one vendor record form a chain, whose index has only calls with an idempotency key. So a write without
+//! one has a placeholder. When the writes of an import expire, their keys move from `tollgate_calls` to
+//! `tollgate_keys`, so queries read both tables. The indexes on chains leave out chain 0, which means "no
+//! chain", so a query must say `chain <> 0` to use them.
 
 use std::collections::BTreeMap;
 
@@ -37,13 +38,15 @@ pub struct ChainedCall {
 }
 
 impl Store {
-    /// For each pair of a chain and a call, the chain's first write after that call. Writes whose caller gave no idempotency key
-    /// are left out, so that an unchanged row is not sent again over a program's newer value.
+    /// For each pair of a chain and a call, the chain's first write after that call. Writes whose caller gave
+    /// no idempotency key are left out, so that an unchanged row is not sent again over a program's newer
+    /// value.
     pub async fn next_writes(&self, after: Vec<(i64, CallId)>) -> Result<Vec<Option<CallId>>> {
         self.reader.read(move |database, _| next_writes(database, &after, Writes::WithKey)).await
     }
 
-    /// Returns the first unfinished calls of each chain. `chains` maps the id of a chain to the most calls to return for it.
+    /// Returns the first unfinished calls of each chain. `chains` maps the id of a chain to the most calls to
+    /// return for it.
     pub async fn fronts_of_chains(&self, chains: &BTreeMap<i64, i64>) -> Result<Vec<Vec<ChainedCall>>> {
         // The blocked calls come last.
         let select = "SELECT seq, nonce, line FROM tollgate_calls WHERE chain = $1 AND chain <> 0 AND state <= {blocked} ORDER BY state, seq LIMIT $2";
@@ -52,7 +55,8 @@ impl Store {
         Ok(fronts.into_iter().map(read_chained_calls).collect())
     }
 
-    /// Counts the writes that an import has made to a resource after a call. The team, resource and consumer identify the import.
+    /// Counts the writes that an import has made to a resource after a call. The team, resource and consumer
+    /// identify the import.
     pub async fn later_writes(&self, import: QueueLabels, after: CallId) -> Result<LaterWrites> {
         let select = "SELECT COUNT(*), COUNT(*) FILTER (WHERE chain = 0) FROM (
                 SELECT chain FROM tollgate_calls WHERE seq > $1 AND idempotency_key <> 0 AND (state <> {failed} OR {may_have_written})
@@ -78,13 +82,15 @@ impl Store {
         self.writer.write(supersede).await
     }
 
-    /// Returns the calls that must not be retried: they were superseded, or they would overwrite a later write.
+    /// Returns the calls that must not be retried: they were superseded, or they would overwrite a later
+    /// write.
     pub async fn superseded(&self, ids: Vec<CallId>) -> Result<Vec<CallId>> {
         self.reader.read(move |database, _| superseded(database, &ids)).await
     }
 }
 
-/// Returns the calls that are marked as superseded, and the calls that would overwrite a later write of their chain.
+/// Returns the calls that are marked as superseded, and the calls that would overwrite a later write of their
+/// chain.
 pub(crate) fn superseded(database: &mut dyn Database, ids: &[CallId]) -> Result<Vec<CallId>> {
     let select = "SELECT is_superseded, overwrites, chain FROM tollgate_calls WHERE seq = $1 AND nonce = $2";
     let rows = database.look_up(select, ids.iter().map(CallId::as_values).collect())?;
@@ -117,7 +123,8 @@ fn read_chained_calls(rows: Vec<Row>) -> Vec<ChainedCall> {
     rows.into_iter().map(|mut row| ChainedCall { id: CallId::read(&mut row), queue: row.integer() }).collect()
 }
 
-/// Supersedes the dead letters that would overwrite these calls, which were just erased. Dead letters are kept for longer.
+/// Supersedes the dead letters that would overwrite these calls, which were just erased. Dead letters are
+/// kept for longer.
 pub(crate) fn supersede_overwritten(database: &mut dyn Database, calls: &[CallRow]) -> Result<()> {
     let mut newest_by_chain = BTreeMap::new();
     for call in calls.iter().filter(|call| call.may_have_written()) {
@@ -130,7 +137,8 @@ pub(crate) fn supersede_overwritten(database: &mut dyn Database, calls: &[CallRo
     newest_by_chain.into_iter().try_for_each(|(chain, seq)| database.execute(update, values![chain, seq]))
 }
 
-/// Frees an idempotency key for a new call. The earlier call gets its placeholder, so that it still counts as a write.
+/// Frees an idempotency key for a new call. The earlier call gets its placeholder, so that it still counts as
+/// a write.
 pub(crate) fn free_key(database: &mut dyn Database, key: i64) -> Result<()> {
     database.execute(
         "UPDATE tollgate_calls SET idempotency_key = nonce, is_superseded = 1 WHERE idempotency_key = $1 AND idempotency_key <> 0",

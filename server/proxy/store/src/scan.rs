@@ -1,7 +1,7 @@
 //! Pages through the ids of the calls that match a filter, from the oldest or the newest end.
 //!
-//! A scan first notes the matching queues and the range of sequence numbers. Each page then shrinks that range
-//! from one end, so no call is returned twice, and calls that are accepted later are left out.
+//! A scan first notes the matching queues and the range of sequence numbers. Each page then shrinks that
+//! range from one end, so no call is returned twice, and calls that are accepted later are left out.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,7 +10,8 @@ use crate::{
     sql::{Database, values},
 };
 
-/// One read looks at no more calls than this, so that a rare match in a large store does not delay the sending of calls.
+/// One read looks at no more calls than this, so that a rare match in a large store does not delay the
+/// sending of calls.
 const SCANNED_MAX: i64 = 20_000;
 
 /// The queries of a [`Scan`]. `$3` has a bit for each allowed state.
@@ -93,8 +94,8 @@ impl Scan {
         Ok(ids)
     }
 
-    /// Runs one query at the oldest or newest end of the remaining range. Returns the matching ids, and the last sequence number
-    /// examined.
+    /// Runs one query at the oldest or newest end of the remaining range. Returns the matching ids, and the
+    /// last sequence number examined.
     async fn read(&self, page: Page) -> Result<(Vec<CallId>, i64)> {
         let (Page::Oldest(max) | Page::Newest(max)) = page;
         let mut first = self.first;
@@ -110,7 +111,8 @@ impl Scan {
             }
         };
         let state_mask = self.filter.states.iter().fold(0_i64, |mask, state| mask | (1 << *state as i64));
-        // Allow many rows even for a small page, because the rows of other queues are only filtered out below.
+        // Allow many rows even for a small page, because the rows of other queues are only filtered out
+        // below.
         let limit = max.max(1_000);
         let values = values![first, last, state_mask, self.filter.since, limit as i64];
         let rows = self.store.reader.read(move |database, _| database.query(select, values)).await?;

@@ -1,11 +1,12 @@
 //! Checks and writes the steps that begin and end attempts to send deferred calls.
 //!
-//! A step is skipped if another task has taken its call in the meantime. There are two ways to check that, and both then write
-//! through `Step::apply`:
+//! A step is skipped if another task has taken its call in the meantime. There are two ways to check that,
+//! and both then write through `Step::apply`:
 //!
 //! * [`record`] reads the call's row. This works for every step and database.
-//! * [`record_optimistically`] predicts the row, which saves a round trip. With PostgreSQL, the writer tries it first if the steps
-//!   [`are_predictable`]. A wrong prediction fails the transaction, and the writer falls back to [`record`].
+//! * [`record_optimistically`] predicts the row, which saves a round trip. With PostgreSQL, the writer tries
+//!   it first if the steps [`are_predictable`]. A wrong prediction fails the transaction, and the writer
+//!   falls back to [`record`].
 //!
 //! No attempt begins while the call's queue is held for an operator.
 
@@ -19,7 +20,8 @@ use crate::{
     sql::values,
 };
 
-/// One change that an [`Attempt`](crate::Attempt) asks the writer to commit, with a copy of the attempt's fields.
+/// One change that an [`Attempt`](crate::Attempt) asks the writer to commit, with a copy of the attempt's
+/// fields.
 #[derive(Clone)]
 pub(crate) struct Step {
     pub id: CallId,
@@ -74,8 +76,8 @@ pub(crate) enum Action {
     Begin,
     /// Lets the call wait again, for at least `delay`.
     PutBack { delay: Millis },
-    /// Lets the next call of the chain *overtake* this call. If the vendor performs that call, this call fails with `ending`.
-    /// With `needs_repeatable`, only a call that is safe to repeat may overtake.
+    /// Lets the next call of the chain *overtake* this call. If the vendor performs that call, this call
+    /// fails with `ending`. With `needs_repeatable`, only a call that is safe to repeat may overtake.
     StepAside { ending: FinalState, needs_repeatable: bool },
     /// Stores the call's final state and its result.
     Finish(FinalState),
@@ -126,7 +128,8 @@ pub(crate) fn record(change: &mut Change<'_>, steps: Vec<Step>) -> Result<Vec<St
     Ok(results)
 }
 
-/// With SQLite, adds to the count of all attempts, by which the store detects that its file was replaced by an older copy.
+/// With SQLite, adds to the count of all attempts, by which the store detects that its file was replaced by
+/// an older copy.
 fn count_attempts(change: &mut Change<'_>, begun: i64) -> Result<()> {
     if begun > 0 && change.database.as_sqlite().is_some() {
         let count = "UPDATE tollgate_store SET attempts = attempts + $1 RETURNING attempts";
@@ -135,8 +138,9 @@ fn count_attempts(change: &mut Change<'_>, begun: i64) -> Result<()> {
     Ok(())
 }
 
-/// An optimistic version of [`record`] that saves a round trip to PostgreSQL. Instead of reading the calls, it assumes that no
-/// other task has changed them. The transaction fails if a call differs, its queue is held, or its response may not fit.
+/// An optimistic version of [`record`] that saves a round trip to PostgreSQL. Instead of reading the calls,
+/// it assumes that no other task has changed them. The transaction fails if a call differs, its queue is
+/// held, or its response may not fit.
 pub(crate) fn record_optimistically(change: &mut Change<'_>, steps: Vec<Step>) -> Result<Vec<StepResult>> {
     let calls: Vec<_> = steps.iter().map(Step::expected_call).collect();
     expect_unchanged(change, &steps, &calls);
@@ -158,7 +162,8 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
     // Each of the query's conditions stands in for a read:
     // * $1 to $8: the call is stored as predicted, and is not cancelled.
     // * `due_at >= 0`: the call is not overtaking an earlier write of its chain. See `Due::decode`.
-    // * $9 and $10: unless the call is `sending` already, its queue is not held, and its team and the store have room.
+    // * $9 and $10: unless the call is `sending` already, its queue is not held, and its team and the store
+    //   have room.
     // * $11: the chain that the step should empty, if any, has no blocked call.
     // `BETWEEN` instead of `=` makes PostgreSQL use the right index.
     let unchanged = "SELECT 1 FROM tollgate_calls AS own JOIN tollgate_lines ON id = line JOIN tollgate_teams USING (team)
@@ -193,8 +198,8 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
     }
 }
 
-/// Whether [`record_optimistically`] can record the steps. It cannot if a call has several steps, or changes places with
-/// another call of its chain, because the result then depends on more than the loaded row.
+/// Whether [`record_optimistically`] can record the steps. It cannot if a call has several steps, or changes
+/// places with another call of its chain, because the result then depends on more than the loaded row.
 pub(crate) fn are_predictable(steps: &[Step]) -> bool {
     let mut calls = BTreeSet::new();
     steps.iter().all(|step| {
@@ -241,8 +246,8 @@ impl Step {
         if !self.is_begun {
             return call.state() == State::Waiting && call.attempt == self.last_ended;
         }
-        // If this proxy was declared dead, recovery has made its call `waiting` or `unknown`. Accept a late result anyway,
-        // because that is better than sending the call again or leaving its outcome unknown.
+        // If this proxy was declared dead, recovery has made its call `waiting` or `unknown`. Accept a late
+        // result anyway, because that is better than sending the call again or leaving its outcome unknown.
         let is_recovered = matches!(call.state(), State::Waiting | State::Unknown);
         let is_own = call.attempt == self.last_ended + 1 && call.task == Some(self.task);
         if !is_own {

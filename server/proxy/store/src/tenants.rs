@@ -1,6 +1,7 @@
 //! Keeps the tenants that are connected and removed at run time, and erases the calls of a removed tenant.
 //!
-//! Each proxy keeps a copy of the table. It reads the rows with higher versions than it knows, and confirms the last version.
+//! Each proxy keeps a copy of the table. It reads the rows with higher versions than it knows, and confirms
+//! the last version.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -57,8 +58,8 @@ pub enum TenantWrite {
 }
 
 impl Store {
-    /// Stores a tenant's secrets, and returns the version of the change. A removed tenant keeps its row, so that other proxies
-    /// learn of the removal. Fails with `Error::Full` if there are too many tenants.
+    /// Stores a tenant's secrets, and returns the version of the change. A removed tenant keeps its row, so
+    /// that other proxies learn of the removal. Fails with `Error::Full` if there are too many tenants.
     pub async fn change_tenant(&self, name: String, secrets: Bytes, kind: TenantWrite) -> Result<i64> {
         let save = move |change: &mut Change<'_>| {
             let key = change.shared.key();
@@ -67,14 +68,17 @@ impl Store {
             let mut others = change.database.query_one(select, values![id])?;
             let latest_version = others.integer();
             let other_tenants = others.integer();
-            // Use at least the current time as the version, so that versions keep growing even after an old backup is restored.
+            // Use at least the current time as the version, so that versions keep growing even after an old
+            // backup is restored.
             let version = change.now.max(latest_version + 1);
             if other_tenants >= TENANTS_MAX {
-                // `None` becomes `Error::Full` below. An error here would also fail the other writes that share this transaction.
+                // `None` becomes `Error::Full` below. An error here would also fail the other writes that
+                // share this transaction.
                 return Ok(None);
             }
             let never_removed: i64 = 0;
-            // `latest_version` leaves out this tenant, so the `CASE` makes sure that its own version grows too.
+            // `latest_version` leaves out this tenant, so the `CASE` makes sure that its own version grows
+            // too.
             let mut row = change.database.query_one(
                 "INSERT INTO tollgate_tenants VALUES ($1, $2, $3, $4, $5) ON CONFLICT (id) DO UPDATE SET secrets = $5,
                     version = CASE WHEN $3 > tollgate_tenants.version THEN $3 ELSE tollgate_tenants.version + 1 END RETURNING version",
@@ -122,12 +126,13 @@ impl Store {
         Ok(rows.into_iter().map(|mut row| row.text()).collect())
     }
 
-    /// Stops a queue whose tenant has no credential, until a person resumes it. Returns whether the queue has got that hold.
+    /// Stops a queue whose tenant has no credential, until a person resumes it. Returns whether the queue has
+    /// got that hold.
     pub async fn hold_without_credential(&self, queue: QueueId) -> Result<bool> {
         // The new hold replaces only `PAUSED`, or the empty hold of a running queue.
         //
-        // A store that looks like a restored backup holds all its queues. If that proves to be a false alarm, each queue gets its
-        // `earlier_hold` back, so set that column too.
+        // A store that looks like a restored backup holds all its queues. If that proves to be a false alarm,
+        // each queue gets its `earlier_hold` back, so set that column too.
         let hold = "UPDATE tollgate_lines SET hold = CASE WHEN hold IN ('', 'PAUSED') THEN $2 ELSE hold END, earlier_hold = $2
             WHERE id = $1 AND waiting + sending + blocked > 0 RETURNING hold";
         let rows = self
@@ -137,8 +142,9 @@ impl Store {
         Ok(rows.into_iter().any(|mut row| row.text() == NO_CREDENTIAL))
     }
 
-    /// Removes a tenant's data from the selected queues. Finished calls and all idempotency keys are erased. Unfinished calls are
-    /// cancelled and lose their bodies, so that they cannot be retried. Returns the number of calls that were cancelled.
+    /// Removes a tenant's data from the selected queues. Finished calls and all idempotency keys are erased.
+    /// Unfinished calls are cancelled and lose their bodies, so that they cannot be retried. Returns the
+    /// number of calls that were cancelled.
     pub async fn forget_calls(&self, is_selected: impl Fn(&QueueLabels) -> bool) -> Result<u64> {
         let all = self.reader.read(queues::all).await?.into_iter();
         let queues: Vec<_> = all.filter(|queue| is_selected(&queue.labels)).map(|queue| queue.id).collect();
@@ -157,7 +163,8 @@ impl Store {
         Ok(cancelled)
     }
 
-    /// Repeats `forget_batch` until the queue has no calls in these states. Returns the total number of calls.
+    /// Repeats `forget_batch` until the queue has no calls in these states. Returns the total number of
+    /// calls.
     async fn forget_in_batches(&self, queue: QueueId, first_state: State, last_state: State) -> Result<u64> {
         let mut total = 0;
         loop {
@@ -171,8 +178,8 @@ impl Store {
     }
 }
 
-/// Takes a batch of a queue's calls in the states `first_state..=last_state`, and returns their number. Cancels them if they are
-/// unfinished (open), and erases them otherwise.
+/// Takes a batch of a queue's calls in the states `first_state..=last_state`, and returns their number.
+/// Cancels them if they are unfinished (open), and erases them otherwise.
 fn forget_batch(
     change: &mut Change<'_>,
     queue: QueueId,

@@ -27,7 +27,8 @@ use crate::{
 /// A proxy is taken for dead if it has sent no heartbeat for this long.
 const DEAD_AFTER: Millis = 10_000;
 
-/// A callback is abandoned once it is three days overdue. That happens if no proxy is configured to allow its URL any more.
+/// A callback is abandoned once it is three days overdue. That happens if no proxy is configured to allow its
+/// URL any more.
 const CALLBACK_OVERDUE: Millis = 3 * 86_400_000;
 
 /// The most calls that one transaction erases.
@@ -37,7 +38,8 @@ const ERASED_MAX: i64 = 200;
 const ERASED_KEYS_MAX: i64 = 5 * ERASED_MAX;
 
 impl Store {
-    /// Shows that this proxy is running, and takes over the queues and calls of dead proxies. Call it every second or two.
+    /// Shows that this proxy is running, and takes over the queues and calls of dead proxies. Call it every
+    /// second or two.
     pub async fn heartbeat(&self) -> Result<()> {
         self.writer.write(heartbeat).await
     }
@@ -55,8 +57,9 @@ impl Store {
 
     /// Erases some of the calls that have expired. Returns whether more may be left.
     pub async fn erase_expired(&self) -> Result<bool> {
-        // Check with a read whether anything has expired, because a needless write transaction would delay calls that have
-        // permits. Look for an expired call, an overdue callback, and an old import whose keys or row must go.
+        // Check with a read whether anything has expired, because a needless write transaction would delay
+        // calls that have permits. Look for an expired call, an overdue callback, and an old import whose
+        // keys or row must go.
         let due = "SELECT 1 WHERE EXISTS (SELECT 1 FROM tollgate_calls WHERE expires_at > 0 AND callback_at = 0 AND expires_at <= $1)
             OR EXISTS (SELECT 1 FROM tollgate_calls WHERE callback_at > 0 AND callback_at < $2)
             OR EXISTS (SELECT 1 FROM tollgate_imports WHERE active_at < CASE WHEN kept > 0 THEN $3 ELSE $4 END)";
@@ -95,7 +98,8 @@ fn erase_batch(change: &mut Change<'_>) -> Result<bool> {
     Ok(has_keys_left || may_have_calls_left)
 }
 
-/// Runs in a proxy's first transaction, and forgets its predecessor: a proxy with the same name whose connection has ended.
+/// Runs in a proxy's first transaction, and forgets its predecessor: a proxy with the same name whose
+/// connection has ended.
 pub(crate) fn join(change: &mut Change<'_>) -> Result<()> {
     let settings = &change.shared.settings;
     for mut row in change.database.query("SELECT id, name FROM tollgate_proxies", values![])? {
@@ -115,8 +119,8 @@ pub(crate) fn join(change: &mut Change<'_>) -> Result<()> {
 fn heartbeat(change: &mut Change<'_>) -> Result<()> {
     let now = change.now;
     let shared = change.shared;
-    // If all proxies have been silent, the database was probably down. Give them time to come back with their results, by
-    // treating them as silent for only half of `DEAD_AFTER`.
+    // If all proxies have been silent, the database was probably down. Give them time to come back with their
+    // results, by treating them as silent for only half of `DEAD_AFTER`.
     change.database.execute(
         "UPDATE tollgate_proxies SET seen_at = $1 WHERE (SELECT MAX(seen_at) FROM tollgate_proxies) < $1",
         values![now - DEAD_AFTER / 2],
@@ -128,7 +132,8 @@ fn heartbeat(change: &mut Change<'_>) -> Result<()> {
     // Forget the dead proxies, so that `recover` takes over their work.
     change.database.execute("DELETE FROM tollgate_proxies WHERE seen_at < $1", values![now - DEAD_AFTER])?;
 
-    // Learn whether OAuth refreshes are suspended. Skip that if this transaction has resumed them, because it may still fail.
+    // Learn whether OAuth refreshes are suspended. Skip that if this transaction has resumed them, because it
+    // may still fail.
     if !change.has_resumed_refreshes {
         refresh_hold::load(change.database, shared)?;
     }
@@ -137,11 +142,12 @@ fn heartbeat(change: &mut Change<'_>) -> Result<()> {
     recover(change)
 }
 
-/// Inserts or refreshes this proxy's row. `tenants_seen` is the version of the last tenant change that the proxy has applied.
+/// Inserts or refreshes this proxy's row. `tenants_seen` is the version of the last tenant change that the
+/// proxy has applied.
 fn register(change: &mut Change<'_>) -> Result<()> {
     let shared = change.shared;
-    // If the store was rotated to an encryption key that this proxy lacks, the `CASE` yields NULL, which violates a NOT NULL
-    // constraint and fails the transaction on purpose.
+    // If the store was rotated to an encryption key that this proxy lacks, the `CASE` yields NULL, which
+    // violates a NOT NULL constraint and fails the transaction on purpose.
     let new_key_hash = fingerprint(&shared.settings.key);
     let old_key_hash = shared.settings.old_key.as_ref().map_or(0, fingerprint);
     change.database.execute(
@@ -159,8 +165,8 @@ fn register(change: &mut Change<'_>) -> Result<()> {
     )
 }
 
-/// Frees the queues of dead proxies. Their calls in flight are queued again if they are safe to repeat, and otherwise end as
-/// unknown.
+/// Frees the queues of dead proxies. Their calls in flight are queued again if they are safe to repeat, and
+/// otherwise end as unknown.
 fn recover(change: &mut Change<'_>) -> Result<()> {
     let free = "UPDATE tollgate_lines SET owner = 0, due_at = $1 WHERE owner > 0 AND owner NOT IN (SELECT id FROM tollgate_proxies)";
     change.database.execute(free, values![change.now])?;

@@ -1,10 +1,13 @@
-//! The thread that runs all writes. It puts those that are ready into one transaction, and connects again after an error.
+//! The thread that runs all writes. It puts those that are ready into one transaction, and connects again
+//! after an error.
 //!
-//! Callers queue writes through a `Writer`. The thread's `Session` takes a batch from the queue, commits it, and only then
-//! replies. On PostgreSQL, a batch that only records attempts to send calls may take a fast path, with one round trip.
+//! Callers queue writes through a `Writer`. The thread's `Session` takes a batch from the queue, commits it,
+//! and only then replies. On PostgreSQL, a batch that only records attempts to send calls may take a fast
+//! path, with one round trip.
 //!
-//! A failover or a restore can lose commits, so that sent calls appear unsent. To detect that, each transaction stores its number
-//! and checks that the database still has the previous commit (`continuity::mark`).
+//! A failover or a restore can lose commits, so that sent calls appear unsent. To detect that, each
+//! transaction stores its number and checks that the database still has the previous commit
+//! (`continuity::mark`).
 
 use std::{
     iter,
@@ -30,19 +33,22 @@ use crate::{
     upkeep,
 };
 
-/// The most writes in one transaction. This bounds the delay for a call that has a permit and must be recorded before it is sent.
+/// The most writes in one transaction. This bounds the delay for a call that has a permit and must be
+/// recorded before it is sent.
 const BATCH_MAX: usize = 256;
 
 pub type Reply<T> = oneshot::Sender<Result<T>>;
 
-/// A handle that queues writes for the writer thread. `problem` is the error of the last transaction, if it has failed.
+/// A handle that queues writes for the writer thread. `problem` is the error of the last transaction, if it
+/// has failed.
 #[derive(Clone)]
 pub struct Writer {
     writes: mpsc::Sender<Write>,
     problem: Arc<Mutex<Option<Error>>>,
 }
 
-/// A queued write. The two frequent kinds have their own variants, so that many of them can share round trips to PostgreSQL.
+/// A queued write. The two frequent kinds have their own variants, so that many of them can share round trips
+/// to PostgreSQL.
 enum Write {
     /// Stores a new call, which is already encrypted.
     Accept(Box<SealedCall>, Reply<Acceptance>),
@@ -236,8 +242,8 @@ impl Session {
         }
     }
 
-    /// The fast path for PostgreSQL: commits steps of attempts in one round trip, without reading their calls first.
-    /// The transaction instead asserts that each call is in the expected state.
+    /// The fast path for PostgreSQL: commits steps of attempts in one round trip, without reading their calls
+    /// first. The transaction instead asserts that each call is in the expected state.
     fn try_fast_path(&mut self, writes: &[Write]) -> FastPath {
         // Only PostgreSQL has round trips to save.
         let is_postgres = self.database.as_mut().is_some_and(|database| database.as_postgres().is_some());
@@ -333,7 +339,8 @@ impl Session {
             refresh_hold::apply(shared, RefreshHold::None);
         }
         self.last_commit = LastCommit { number: self.transaction_number, identity };
-        // With SQLite, also keep the count of attempts outside the database, to notice if an older copy replaces it.
+        // With SQLite, also keep the count of attempts outside the database, to notice if an older copy
+        // replaces it.
         if let Some((file, attempts)) = database.as_sqlite().zip(attempts) {
             file.write_attempt_count(attempts)?;
         }
@@ -341,8 +348,9 @@ impl Session {
         Ok(())
     }
 
-    /// Checks and registers a new connection, which may have reached an empty database, another store or an older copy.
-    /// Returns the store's id and the database's identity, which changes with a restore or a switchover.
+    /// Checks and registers a new connection, which may have reached an empty database, another store or an
+    /// older copy. Returns the store's id and the database's identity, which changes with a restore or a
+    /// switchover.
     fn set_up_connection(&self, database: &mut dyn Database, is_first_commit: bool) -> Result<(i64, String)> {
         let shared = &*self.shared;
         let store_id = schema::prepare(database, shared)?;
@@ -352,7 +360,8 @@ impl Session {
             continuity::check(database, shared.proxy, &self.last_commit, is_declared_copy)?;
         shared.is_newly_restored.fetch_or(is_copy, Relaxed);
 
-        // Learn whether OAuth refreshes are suspended, register the connection, and repeat any unlock that was lost.
+        // Learn whether OAuth refreshes are suspended, register the connection, and repeat any unlock that
+        // was lost.
         refresh_hold::load(database, shared)?;
         database.announce(shared.proxy)?;
         grants::end_lost_locks(database, shared)?;

@@ -165,8 +165,8 @@ impl Drop for Cluster {
     }
 }
 
-/// A long `--timeout` for busy machines, unless the test sets its own. None is appended after `--`, where it would become
-/// an argument of the wrapped program.
+/// A long `--timeout` for busy machines, unless the test sets its own. None is appended after `--`, where it
+/// would become an argument of the wrapped program.
 fn default_timeout_args(args: &[&str]) -> &'static [&'static str] {
     if args.contains(&"--") || args.contains(&"--timeout") { &[] } else { &["--timeout", "30s"] }
 }

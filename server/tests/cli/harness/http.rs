@@ -27,7 +27,8 @@ pub fn get_text(address: &str, path: &str) -> String {
     http_request(address, &format!("GET {path}"), "", "")
 }
 
-/// Sends a request, and returns the body of the response. It uses HTTP/1.0, so that the body is never chunked.
+/// Sends a request, and returns the body of the response. It uses HTTP/1.0, so that the body is never
+/// chunked.
 pub fn http_request(address: &str, request: &str, headers: &str, body: &str) -> String {
     let mut connection = TcpStream::connect(address).unwrap();
     let length = body.len();

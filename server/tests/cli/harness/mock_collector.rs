@@ -1,4 +1,5 @@
-//! A mock OpenTelemetry (OTLP) collector, which records the spans that a node exports. It runs on a thread of the test.
+//! A mock OpenTelemetry (OTLP) collector, which records the spans that a node exports. It runs on a thread of
+//! the test.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -42,8 +43,8 @@ pub fn start(tls: Option<Arc<ServerConfig>>) -> (String, ReceivedSpans) {
     start_with_responses(tls, &[])
 }
 
-/// Starts a collector that first sends `scripted_responses` as raw HTTP, one for each request. It discards the spans of
-/// those requests, and records later ones.
+/// Starts a collector that first sends `scripted_responses` as raw HTTP, one for each request. It discards
+/// the spans of those requests, and records later ones.
 pub fn start_with_responses(
     tls: Option<Arc<ServerConfig>>,
     scripted_responses: &'static [&'static str],

@@ -17,7 +17,8 @@ use crate::security::harness::{Cluster, create_token, error_code, token_definiti
 /// Enough resources to split the backup into several pieces.
 const RESOURCE_COUNT: u64 = 5_000;
 
-/// Whether a restore pauses each resource until calls made after the backup can no longer count against its limits.
+/// Whether a restore pauses each resource until calls made after the backup can no longer count against its
+/// limits.
 const WITH_PAUSE: bool = true;
 const WITHOUT_PAUSE: bool = false;
 
@@ -76,7 +77,8 @@ async fn only_an_administrator_of_all_resources_can_back_up_and_restore() {
     assert!(matches!(not_a_backup, Err(Error::Invalid { .. })), "{not_a_backup:?}");
     assert_eq!(client.cluster().restore(&file, WITH_PAUSE).await.unwrap().resources, RESOURCE_COUNT);
 
-    // The restore has moved the cluster's clock forward by a year. Check that permits are still granted, also by a new leader.
+    // The restore has moved the cluster's clock forward by a year. Check that permits are still granted, also
+    // by a new leader.
     for _ in 0..2 {
         drop(
             first_cluster
@@ -89,7 +91,8 @@ async fn only_an_administrator_of_all_resources_can_back_up_and_restore() {
         administrator.cluster().transfer(ANY_NODE).await.unwrap();
     }
 
-    // Restore into a second cluster that already has a token named `operator`. It keeps that token, and gets the other two.
+    // Restore into a second cluster that already has a token named `operator`. It keeps that token, and gets
+    // the other two.
     let file = client.cluster().back_up(ExportBackupRequest::default()).await.unwrap();
     drop(first_cluster);
     let second_cluster = start_cluster(1).await;
@@ -120,7 +123,8 @@ async fn only_an_administrator_of_all_resources_can_back_up_and_restore() {
             .unwrap(),
     );
 
-    // Check that a token with only the administration permission can read its resources' definitions, but not their usage.
+    // Check that a token with only the administration permission can read its resources' definitions, but not
+    // their usage.
     let tenant = second_cluster.client_with_token(1, &tenant);
     assert_eq!(
         tenant.resources().list("acme/4999").await.unwrap(),

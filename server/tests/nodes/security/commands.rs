@@ -131,7 +131,8 @@ fn dev_with_tls_prints_working_client_settings_and_refuses_plain_text() {
     let mut dev = tollgate_command(directory.path(), &format!("dev --tls --base-port {base_port}"));
     let mut dev = DevCluster(dev.stdout(Stdio::piped()).spawn().unwrap());
     let lines = BufReader::new(dev.0.stdout.take().unwrap()).lines().map_while(Result::ok);
-    // Collect the `export NAME=value` lines that `dev` prints. Its hint about Ctrl-C comes last, when the cluster is ready.
+    // Collect the `export NAME=value` lines that `dev` prints. Its hint about Ctrl-C comes last, when the
+    // cluster is ready.
     let mut exports = Vec::new();
     for line in lines.take_while(|line| !line.contains("Ctrl-C")) {
         if let Some((name, value)) = line.trim().strip_prefix("export ").and_then(|line| line.split_once('='))
@@ -157,7 +158,8 @@ fn dev_with_tls_prints_working_client_settings_and_refuses_plain_text() {
     assert!(listed.contains("worker") && listed.contains("hubspot/**"), "{listed}");
     assert!(run("acquire hubspot/acme").status.success());
 
-    // Connect without TLS. This counts as invalid input instead of an unavailable cluster, because a retry cannot help.
+    // Connect without TLS. This counts as invalid input instead of an unavailable cluster, because a retry
+    // cannot help.
     let mut plain = tollgate_command(
         directory.path(),
         &format!("acquire hubspot/acme --timeout 1s --nodes 127.0.0.1:{base_port}"),

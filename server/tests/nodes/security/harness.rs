@@ -88,8 +88,8 @@ impl Cluster {
     }
 }
 
-/// Starts three nodes that require a token, with the resources `acme/crm` and `zeta/crm`. Also returns a client with the
-/// administrator's token.
+/// Starts three nodes that require a token, with the resources `acme/crm` and `zeta/crm`. Also returns a
+/// client with the administrator's token.
 pub async fn start_two_tenant_cluster() -> (Cluster, Client) {
     let settings = |_: &_, _| Settings { require_tokens: Some(true), ..Settings::default() };
     let cluster = Cluster::start(3, settings);
@@ -110,7 +110,8 @@ pub fn token_definition(name: &str, resources: &str, permissions: &[Permission])
     }
 }
 
-/// The gRPC status code of an `Error::Other`, which includes access errors. `None` for success and for all other errors.
+/// The gRPC status code of an `Error::Other`, which includes access errors. `None` for success and for all
+/// other errors.
 pub fn error_code<T>(result: Result<T, Error>) -> Option<Code> {
     match result {
         Err(Error::Other(status)) => Some(status.code()),
@@ -118,7 +119,8 @@ pub fn error_code<T>(result: Result<T, Error>) -> Option<Code> {
     }
 }
 
-/// Creates a token, and returns its secret. Retries until the nodes of a new cluster know each other's versions.
+/// Creates a token, and returns its secret. Retries until the nodes of a new cluster know each other's
+/// versions.
 pub async fn create_token(administrator: &Client, token: Token) -> String {
     let created = async {
         loop {

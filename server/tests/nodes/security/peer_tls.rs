@@ -32,8 +32,8 @@ use tonic::{
 
 use crate::security::harness::{ADMIN_SECRET, Cluster, create_token, http_get};
 
-/// Writes the TLS files of node `id`, signed by the directory's CA, and returns the settings for a port. The certificate is for
-/// that node and for 127.0.0.1. The first call creates the CA.
+/// Writes the TLS files of node `id`, signed by the directory's CA, and returns the settings for a port. The
+/// certificate is for that node and for 127.0.0.1. The first call creates the CA.
 fn required_tls(directory: &TempDir, id: NodeId) -> PortTls {
     let path_of = |name: &str| directory.path().join(name);
     let validity = Validity::days(clock::wall(), 9);

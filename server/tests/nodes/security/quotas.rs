@@ -1,5 +1,5 @@
-//! An access token's `share_percent` caps how much of the cluster's waiting queue its team can fill, which leaves room for other
-//! teams.
+//! An access token's `share_percent` caps how much of the cluster's waiting queue its team can fill, which
+//! leaves room for other teams.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ async fn a_team_that_fills_its_share_of_the_queue_does_not_block_another_team() 
     let cluster = Cluster::start(1, settings);
     let administrator = cluster.administrator().await;
 
-    // Give each team a 1% share and a resource with one slot. Take that slot, so that further requests must wait.
+    // Give each team a 1% share and a resource with one slot. Take that slot, so that further requests must
+    // wait.
     let mut tenants = Vec::new();
     for name in ["acme", "zeta"] {
         let limit = LimitDefinition::concurrency("slots", 1, Duration::from_secs(60));
@@ -53,8 +54,8 @@ async fn a_team_that_fills_its_share_of_the_queue_does_not_block_another_team() 
         waiting.push(tokio::spawn(async move { stream.acquire(request).await }));
     }
 
-    // Check that a further request is refused, also with a second token of the same team. The five surplus requests above keep
-    // the share full, because they retry and take any place that becomes free.
+    // Check that a further request is refused, also with a second token of the same team. The five surplus
+    // requests above keep the share full, because they retry and take any place that becomes free.
     let teammate =
         Token { team: "acme".to_owned(), ..token_definition("acme-2", "acme/**", &[Permission::Permits]) };
     let teammate = cluster.client_with_token(1, &create_token(&administrator, teammate).await);

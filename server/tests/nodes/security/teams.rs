@@ -1,4 +1,5 @@
-//! Isolation of teams that share a resource, on every API of every node. The replica's tests cover the rules themselves.
+//! Isolation of teams that share a resource, on every API of every node. The replica's tests cover the rules
+//! themselves.
 
 use tollgate_client::{
     Error,
@@ -77,7 +78,8 @@ async fn no_api_exposes_the_permits_and_results_of_another_team() {
         );
         cluster.client_with_token(node, &red).release(&id).await.unwrap();
 
-        // Let both teams cache a result under the same key. Blue must neither receive nor overwrite red's result.
+        // Let both teams cache a result under the same key. Blue must neither receive nor overwrite red's
+        // result.
         let cached_request = format!(r#"{{"resource": "acme/crm", "coalesce_key": "contact/{node}"}}"#);
         for (secret, result) in [(&red, "salary"), (&blue, "poison")] {
             let permit = request_json(address, "POST /v1/permits", secret, &cached_request).await;

@@ -1,7 +1,8 @@
 //! The permissions that a token needs to read instances and to change a template.
 //!
-//! The *template* `hubspot/*` creates an *instance* for each name below it, at any depth. In an access token's pattern, however,
-//! `*` matches one segment and `**` matches any depth. So only `hubspot/**` covers all instances.
+//! The *template* `hubspot/*` creates an *instance* for each name below it, at any depth. In an access
+//! token's pattern, however, `*` matches one segment and `**` matches any depth. So only `hubspot/**` covers
+//! all instances.
 
 use std::time::Duration;
 
@@ -135,7 +136,8 @@ async fn new_instances_are_refused_beyond_the_token_quota_or_max_instances() {
         request.await.err().and_then(|error| error.reason().map(|reason| reason.to_string()))
     };
 
-    // The token has used its quota. It can still use existing instances, and the administrator can create the last instance.
+    // The token has used its quota. It can still use existing instances, and the administrator can create the
+    // last instance.
     assert_eq!(
         error_reason(&quota_client, "hubspot/more", Duration::ZERO).await.as_deref(),
         Some("TOKEN_QUOTA_EXCEEDED")

@@ -314,7 +314,8 @@ async fn a_stalled_handshake_blocks_no_other_client_and_times_out() {
     let port =
         TlsPort::for_clients(&issue(&our_ca, "localhost", Usage::Server), &our_ca, PortTls::default()).await;
     let mut stalled_connections = Vec::new();
-    // Stall at three points: before any byte, after the first byte of a TLS handshake record, and after the record's header.
+    // Stall at three points: before any byte, after the first byte of a TLS handshake record, and after the
+    // record's header.
     for sent in [&b""[..], &[0x16], &[0x16, 3, 1, 1, 0]] {
         let mut connection = TcpStream::connect(&port.address).await.unwrap();
         connection.write_all(sent).await.unwrap();

@@ -277,7 +277,8 @@ async fn http_routes_reveal_nothing_without_a_valid_token() {
     }
     assert!(http_get(&metrics_address, "/livez", None).await.starts_with("HTTP/1.1 200"));
 
-    // The dashboard's static files need no token, because the user must load the page before typing a token into it.
+    // The dashboard's static files need no token, because the user must load the page before typing a token
+    // into it.
     for path in ["/", "/dashboard/main.js"] {
         let page = http_get(client_address, path, None).await;
         assert!(page.starts_with("HTTP/1.1 200") && !page.contains(env!("CARGO_PKG_VERSION")), "{page}");

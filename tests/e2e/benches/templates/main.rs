@@ -1,7 +1,8 @@
-//! A template with 10,000 tenants on three real nodes: their first calls, the nodes' memory, the cost of a permit, and the delay
-//! that a change of the template causes.
+//! A template with 10,000 tenants on three real nodes: their first calls, the nodes' memory, the cost of a
+//! permit, and the delay that a change of the template causes.
 //!
-//! A *template* such as `hubspot/*` creates an *instance* with its own counters for each tenant, at its first call.
+//! A *template* such as `hubspot/*` creates an *instance* with its own counters for each tenant, at its first
+//! call.
 
 mod vendor;
 
@@ -27,14 +28,16 @@ use tollgate_vendors::preset::Presets;
 const TENANTS: usize = 10_000;
 const TEMPLATE: &str = "hubspot/*";
 
-/// The time between the first calls of two tenants. Each makes one call more than the vendor allows in a second.
+/// The time between the first calls of two tenants. Each makes one call more than the vendor allows in a
+/// second.
 const TENANT_START_INTERVAL: Duration = Duration::from_millis(5);
 
 const CALLERS: usize = 256;
 const ROUNDS: usize = 9;
 const ROUND: Duration = Duration::from_secs(1);
 
-/// How long latency is measured after a change of the template. The change reaches all instances in that time.
+/// How long latency is measured after a change of the template. The change reaches all instances in that
+/// time.
 const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 
 #[tokio::main(worker_threads = 2)]

@@ -1,4 +1,5 @@
-//! A process of workers that call a mock vendor through Tollgate. `tollgate_e2e::worker_fleet` starts several of these.
+//! A process of workers that call a mock vendor through Tollgate. `tollgate_e2e::worker_fleet` starts several
+//! of these.
 
 use std::process::ExitCode;
 

@@ -14,8 +14,9 @@ const INTERRUPTED: u8 = 130;
 
 /// Runs three servers and their clients under random faults, and checks what the clients saw.
 ///
-/// Exits with 0 if every guarantee was exercised and held, with 1 if not, with 2 if this machine cannot run the test, and with
-/// 130 if interrupted. A run consists of sessions of four minutes. The report covers all finished sessions, even after Ctrl-C.
+/// Exits with 0 if every guarantee was exercised and held, with 1 if not, with 2 if this machine cannot run
+/// the test, and with 130 if interrupted. A run consists of sessions of four minutes. The report covers all
+/// finished sessions, even after Ctrl-C.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How many minutes to run, such as 10 or 0.5.
@@ -30,7 +31,8 @@ struct Arguments {
     /// Injects only this fault, such as "leader killed". May be given several times.
     #[arg(long, value_parser = parse_fault)]
     only: Vec<Fault>,
-    /// Does not fail if recovery is slow, or if clients give up during a rolling restart. Use this on a busy machine.
+    /// Does not fail if recovery is slow, or if clients give up during a rolling restart. Use this on a busy
+    /// machine.
     #[arg(long)]
     no_targets: bool,
 }
@@ -63,7 +65,8 @@ async fn torture(arguments: Arguments) -> Result<u8, String> {
     };
 
     let interrupted = tokio::select! {
-        // Ctrl-C in a terminal also kills the servers. Poll the signal first, so that this is not reported as a violation.
+        // Ctrl-C in a terminal also kills the servers. Poll the signal first, so that this is not reported as
+        // a violation.
         biased;
         signal = wait_for_signal() => Some(signal.map_err(|error| error.to_string())?),
         // Dropping the running session cleans up its processes, namespaces and disks.
@@ -140,7 +143,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses a command line whose arguments are separated by `|`, so that they can be empty or contain spaces.
+    /// Parses a command line whose arguments are separated by `|`, so that they can be empty or contain
+    /// spaces.
     fn parse(line: &str) -> Result<Arguments, String> {
         Arguments::try_parse_from(line.split('|')).map_err(|error| error.to_string())
     }

@@ -1,5 +1,5 @@
-//! Checks the recorded requests of the fleet test for fairness, exceeded limits and unused capacity. Each check returns a
-//! description of its violation, or `None` if the run passes.
+//! Checks the recorded requests of the fleet test for fairness, exceeded limits and unused capacity. Each
+//! check returns a description of its violation, or `None` if the run passes.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ fn check_no_starvation(run: &Run) -> Option<String> {
     starved.map(|request| format!("a request failed or never ended: {request:?}"))
 }
 
-/// Checks that lower priorities are served even under constant high-priority load, because requests that have waited
-/// for the `ageing` time get a part of the permits.
+/// Checks that lower priorities are served even under constant high-priority load, because requests that have
+/// waited for the `ageing` time get a part of the permits.
 fn check_every_priority_is_served(run: &Run) -> Option<String> {
     let is_served = |priority| {
         let mut grants = run.grants().into_iter();
@@ -189,7 +189,8 @@ mod tests {
         }
     }
 
-    /// Applies `modify` to a valid run, asserts that this causes exactly one violation, and returns the violation.
+    /// Applies `modify` to a valid run, asserts that this causes exactly one violation, and returns the
+    /// violation.
     fn violation_after(modify: impl FnOnce(&mut Run)) -> String {
         let mut run = valid_run();
         modify(&mut run);

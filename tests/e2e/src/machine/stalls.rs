@@ -28,10 +28,12 @@ const USUAL_DELAY: Duration = Duration::from_millis(50);
 
 /// A single stall of this length invalidates a measurement. Permits in these tests are valid for 400 ms.
 const LONG_STALL: Duration = Duration::from_millis(200);
-/// The machine counts as stalled if stalls, or CPU time stolen by the VM's host, reach this fraction of the watched time.
+/// The machine counts as stalled if stalls, or CPU time stolen by the VM's host, reach this fraction of the
+/// watched time.
 const STALLED_SHARE: f64 = 0.05;
 
-/// The share of CPU time that other programs may use. It includes the kernel threads that do the nodes' disk I/O.
+/// The share of CPU time that other programs may use. It includes the kernel threads that do the nodes' disk
+/// I/O.
 const OTHER_PROGRAMS_SHARE: f64 = 0.15;
 
 /// Watches the machine from a thread that only sleeps, and syncs a file now and then as a node does.
@@ -51,7 +53,8 @@ pub struct Stalls {
     pub watched: Duration,
     /// The share of CPU time stolen by the hypervisor, in slices too short to show as stalls. Linux only.
     pub stolen: f64,
-    /// The share of CPU time used by other programs. They cause no stalls, because a waking thread has priority. Linux only.
+    /// The share of CPU time used by other programs. They cause no stalls, because a waking thread has
+    /// priority. Linux only.
     pub other_programs: f64,
 }
 
@@ -84,7 +87,8 @@ impl StallMonitor {
     }
 }
 
-/// Sleeps in steps until `should_stop` is set, and records how late each step ends. `ticks` are the CPU counters at `began`.
+/// Sleeps in steps until `should_stop` is set, and records how late each step ends. `ticks` are the CPU
+/// counters at `began`.
 fn watch(should_stop: &AtomicBool, file: &mut File, began: Instant, ticks: CpuTicks) -> Stalls {
     let mut stalls = Stalls::default();
     for step in 0.. {
@@ -158,7 +162,8 @@ mod tests {
 
     #[test]
     fn one_long_stall_or_many_short_stalls_mark_the_test_machine_as_overloaded() {
-        // Delays of up to 50 ms are usual. Stalls count from 200 ms at once, or from 500 ms in total (5 % of the watched 10 s).
+        // Delays of up to 50 ms are usual. Stalls count from 200 ms at once, or from 500 ms in total (5 % of
+        // the watched 10 s).
         assert!(stalls_ms(&[0, 3, 40, 40, 40, 40, 40, 40, 40, 40, 40, 40, 40, 40, 40, 40, 190]).is_quiet());
         assert!(!stalls_ms(&[200]).is_quiet());
         assert!(!stalls_ms(&[60; 9]).is_quiet());

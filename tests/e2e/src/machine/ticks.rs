@@ -33,7 +33,8 @@ impl CpuTicks {
         (stolen as f64 / all, other_programs as f64 / all)
     }
 
-    /// Parses `/proc/stat`. Its first line has user, nice, system, idle, iowait, irq, softirq and steal; guests are in user and nice.
+    /// Parses `/proc/stat`. Its first line has user, nice, system, idle, iowait, irq, softirq and steal;
+    /// guests are in user and nice.
     fn parse(stat: &str) -> CpuTicks {
         let first = stat.lines().next().unwrap_or_default();
         let ticks: Vec<u64> = first.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();

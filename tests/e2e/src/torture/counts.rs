@@ -13,7 +13,8 @@ pub struct OperationCounts {
     pub grants: u64,
     /// The grants that were requested over a stream.
     pub stream_grants: u64,
-    /// The grants to clients with a fixed node, indexed by that node's host. Most were forwarded to the leader.
+    /// The grants to clients with a fixed node, indexed by that node's host. Most were forwarded to the
+    /// leader.
     pub grants_by_host: [u64; INITIAL_NODES],
     /// Operations that definitely failed.
     pub failed: u64,

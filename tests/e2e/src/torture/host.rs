@@ -1,4 +1,5 @@
-//! A simulated host: the addresses and the data directory of one node. A replacement node reuses the host under a new id.
+//! A simulated host: the addresses and the data directory of one node. A replacement node reuses the host
+//! under a new id.
 
 use std::path::PathBuf;
 

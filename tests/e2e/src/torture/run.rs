@@ -12,7 +12,8 @@ use super::{
     session::{self, Session},
 };
 
-/// The duration of a session. It allows dozens of faults, and keeps the history small enough to be checked in memory.
+/// The duration of a session. It allows dozens of faults, and keeps the history small enough to be checked in
+/// memory.
 const SESSION_LENGTH: Duration = Duration::from_secs(240);
 
 /// The number of leader kills in each round of faults. The percentiles of the recovery time need many
@@ -38,11 +39,11 @@ impl Iterator for ShuffledFaults {
     }
 }
 
-/// Injects random faults for `duration`, alternating between the kinds of network. A non-empty `only` restricts
-/// the faults.
+/// Injects random faults for `duration`, alternating between the kinds of network. A non-empty `only`
+/// restricts the faults.
 ///
-/// The report's seed determines the faults. Each finished session is added to `report`, and then `after_session` is
-/// called.
+/// The report's seed determines the faults. Each finished session is added to `report`, and then
+/// `after_session` is called.
 ///
 /// # Errors
 /// If the first cluster cannot start. A later failure to start is a violation.

@@ -79,7 +79,8 @@ pub async fn run(
     .await
 }
 
-/// Runs `inject_faults` while clients load the cluster, and checks their history. An error from `inject_faults` is a violation.
+/// Runs `inject_faults` while clients load the cluster, and checks their history. An error from
+/// `inject_faults` is a violation.
 ///
 /// # Errors
 /// If the workload cannot be set up.

@@ -1,5 +1,6 @@
-//! Tests fair queueing on real processes. A thousand workers with three priorities and ten consumers compete for one resource.
-//! Some cancel or crash, and the leader is killed. [`tollgate_e2e::fleet`] checks the recorded requests.
+//! Tests fair queueing on real processes. A thousand workers with three priorities and ten consumers compete
+//! for one resource. Some cancel or crash, and the leader is killed. [`tollgate_e2e::fleet`] checks the
+//! recorded requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -164,7 +165,8 @@ struct Worker {
 
 impl Worker {
     fn new(number: u64, clients: &[Client], requests: UnboundedSender<Request>) -> Worker {
-        // The last digit selects the consumer, and the tens select the priority. So every consumer has the same mix.
+        // The last digit selects the consumer, and the tens select the priority. So every consumer has the
+        // same mix.
         let consumer = (number % 10) as usize;
         let priority = match number / 10 % 10 {
             0..4 => Priority::High,

@@ -117,7 +117,8 @@ async fn tenants_stay_isolated_while_the_leader_is_killed() {
     let mut verdict = Verdict::default();
     isolation::check(&history, &mut verdict);
     assert!(verdict.is_good(), "{verdict}");
-    // The checker of isolation (property S11) must have examined enough cases of each kind for a pass to mean something.
+    // The checker of isolation (property S11) must have examined enough cases of each kind for a pass to mean
+    // something.
     for seen in [
         "S11 requests by tokens",
         "S11 requests outside the token's scope",

@@ -245,7 +245,8 @@ async fn calls_with_prefetched_permits_never_exceed_the_limit_of_a_window() {
         assert!(within >= Duration::from_secs(1), "{} calls in {within:?}", burst.len());
     }
 
-    // The simulator's checker of rate limits (property S1) must agree, and must have examined both grants and denials.
+    // The simulator's checker of rate limits (property S1) must agree, and must have examined both grants and
+    // denials.
     let mut verdict = Verdict::default();
     intervals::check(&recorder.take_history(), &mut verdict);
     assert!(verdict.is_good(), "{verdict}");
@@ -303,7 +304,8 @@ async fn a_permit_returned_to_the_prefetch_pool_can_be_taken_again() {
     let (_cluster, client) = start_with(resource(per_hour(10), NO_DISPATCH_DEADLINE)).await;
     let permits = prefetch(&client, up_to_percent(100));
     let _ = permits.take().await.expect("the permit is granted");
-    // The first chunk had one permit. This call fetches a second chunk with two permits, so three are debited in total.
+    // The first chunk had one permit. This call fetches a second chunk with two permits, so three are debited
+    // in total.
     let second = permits.take().await.expect("the permit is granted");
     permits.put_back(second);
     let available: Vec<_> = std::iter::from_fn(|| permits.try_take()).collect();

@@ -49,7 +49,8 @@ async fn a_cluster_of_processes_keeps_its_guarantees_under_faults() {
     ];
     let report = run::inject_in_order(&faults, SEED, TIME_LIMITS).await.unwrap();
 
-    // Announce the faults that were not injected, for lack of time or because this machine cannot inject them.
+    // Announce the faults that were not injected, for lack of time or because this machine cannot inject
+    // them.
     let reached = |fault: &&Fault| report.injected.contains_key(fault) || report.skipped.contains_key(fault);
     let missed = faults.iter().filter(|fault| !reached(fault)).map(|fault| fault.name());
     let missed = missed.collect::<Vec<_>>().join(", ");

@@ -257,7 +257,8 @@ async fn clients_that_never_read_responses_use_bounded_memory() {
         create_resource(&server, v1::Resource { description: "x".repeat(1_000), ..resource }).await;
     }
 
-    // Send many list requests. Each response is a third of a megabyte, and none can be sent, because the flow-control window is 0.
+    // Send many list requests. Each response is a third of a megabyte, and none can be sent, because the
+    // flow-control window is 0.
     let mut connections = Vec::new();
     for _ in 0..2 {
         let mut connection =

@@ -16,7 +16,8 @@ use tollgate_sim::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Switches on each deliberate bug, and checks that the simulator catches it. First tries the seed that caught it last.
+/// Switches on each deliberate bug, and checks that the simulator catches it. First tries the seed that
+/// caught it last.
 #[derive(Parser)]
 struct Arguments {
     /// The names of the bugs to test. Defaults to all.

@@ -1,7 +1,8 @@
-//! Runs simulated clusters: many seeds on all cores, or one with its trace. `just simulate`, `just simulate SEED`.
+//! Runs simulated clusters: many seeds on all cores, or one with its trace. `just simulate`,
+//! `just simulate SEED`.
 //!
-//! A *seed* is the number from which a run draws all its random choices, including its *scenario*: the cluster, the clients and
-//! the faults. The *trace* lists the run's events.
+//! A *seed* is the number from which a run draws all its random choices, including its *scenario*: the
+//! cluster, the clients and the faults. The *trace* lists the run's events.
 
 use std::{
     path::PathBuf,
@@ -91,7 +92,8 @@ fn parse_check_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// Prints a run of the scenario, and returns whether it passed. Runs it twice, because a difference is also a failure.
+/// Prints a run of the scenario, and returns whether it passed. Runs it twice, because a difference is also a
+/// failure.
 fn replay(scenario: &Scenario) -> bool {
     println!("{scenario:#?}");
     let with_trace = true;
@@ -133,7 +135,8 @@ fn run_many_seeds(arguments: &Arguments) -> bool {
             println!("a run panics at {location}");
         }
     }));
-    // By default, each second of the wall clock has its own block of 100,000 seeds, so that every run tries new ones.
+    // By default, each second of the wall clock has its own block of 100,000 seeds, so that every run tries
+    // new ones.
     let first = arguments.first.unwrap_or_else(|| clock::wall().0.unsigned_abs() / 1_000_000_000 * 100_000);
     let end = first + arguments.seeds;
     let threads = arguments.threads.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from));
@@ -156,7 +159,8 @@ fn run_many_seeds(arguments: &Arguments) -> bool {
     totals.failed.is_empty() && (!arguments.fleet.is_empty() || has_enough_coverage(&totals, arguments.seeds))
 }
 
-/// Runs seeds from the shared counter `next_seed` until it reaches `end`. Setting `next_seed` to `end` stops all threads.
+/// Runs seeds from the shared counter `next_seed` until it reaches `end`. Setting `next_seed` to `end` stops
+/// all threads.
 fn run_worker(next_seed: &AtomicU64, end: u64, totals: &Mutex<Totals>, arguments: &Arguments) {
     let checks = &arguments.check;
     loop {
@@ -213,7 +217,8 @@ fn progress_line(totals: &Totals, started_ns: u64) -> String {
     )
 }
 
-/// Prints how to replay a failure. Unless `no_minimise` is set, also shrinks its scenario and saves it as a regression test.
+/// Prints how to replay a failure. Unless `no_minimise` is set, also shrinks its scenario and saves it as a
+/// regression test.
 fn print_failure(seed: u64, failure: &Failure, no_minimise: bool) {
     println!("\nseed {seed} fails {failure}");
     println!("replay it with: just simulate {seed}");

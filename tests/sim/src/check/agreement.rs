@@ -75,7 +75,8 @@ fn check_one_leader_per_term(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Checks that every node has reached `catch_up.index`, which some node had applied at the earlier time `noted_at`.
+/// Checks that every node has reached `catch_up.index`, which some node had applied at the earlier time
+/// `noted_at`.
 fn check_nodes_caught_up(catch_up: &CatchUp, verdict: &mut Verdict) {
     let CatchUp { noted_at, index, at, nodes } = catch_up;
     verdict.count("L5 nodes 10 s after healing", nodes.len() as u64);
@@ -102,7 +103,8 @@ fn check_digests_match(catch_up: &CatchUp, history: &History, verdict: &mut Verd
     let mut states: BTreeSet<_> = reached.map(|applied| (*index, applied.entry.digest)).collect();
     states.extend(nodes.iter().map(|position| (position.index, position.digest)));
     let states: Vec<_> = states.into_iter().collect();
-    // The pairs of index and digest are sorted and distinct, so neighbours with the same index differ in their digests.
+    // The pairs of index and digest are sorted and distinct, so neighbours with the same index differ in
+    // their digests.
     for pair in states.windows(2) {
         let (index, digest) = pair[0];
         let (other_index, other) = pair[1];
@@ -176,8 +178,8 @@ mod tests {
         }
     }
 
-    /// Adds a comparison at 10 s, by which all nodes must have reached entry 2. Node 1 is at entry 9 with the digest 90,
-    /// and node 2 at `index` with `digest`.
+    /// Adds a comparison at 10 s, by which all nodes must have reached entry 2. Node 1 is at entry 9 with the
+    /// digest 90, and node 2 at `index` with `digest`.
     fn with_comparison(mut run: HistoryBuilder, index: u64, digest: u64) -> HistoryBuilder {
         let at = Nanos::from_secs(10);
         let position = |node, index, digest| NodePosition { at, node, index, digest };

@@ -1,15 +1,16 @@
-//! Checks that no limit is exceeded (property S1), for windows that open when the first request reaches the vendor.
+//! Checks that no limit is exceeded (property S1), for windows that open when the first request reaches the
+//! vendor.
 //!
 //! The log does not show which calls arrived, because a worker can crash or a connection can fail after the
 //! grant. The checker therefore assumes that any call may have opened a window, unless another call was
 //! served within the period before it, and that all later calls arrived.
 //!
-//! For example, take a limit of two a second, and grants at 0, 900, 1,000 and 1,100 ms. If the first call was lost, the vendor's
-//! window opens at 900 ms and sees three calls.
+//! For example, take a limit of two a second, and grants at 0, 900, 1,000 and 1,100 ms. If the first call was
+//! lost, the vendor's window opens at 900 ms and sees three calls.
 //!
-//! A call counts as served if it is reported as served. The call that opens Tollgate's window also does, unless its caller
-//! reports another outcome before that window ends. This is a documented risk. `counts_as_served` also has the rules of older
-//! log versions.
+//! A call counts as served if it is reported as served. The call that opens Tollgate's window also does,
+//! unless its caller reports another outcome before that window ends. This is a documented risk.
+//! `counts_as_served` also has the rules of older log versions.
 //!
 //! `docs/reference/guarantees.md` defines S1.
 
@@ -31,7 +32,8 @@ use crate::history::History;
 /// A vendor call that Tollgate granted at the time `at`.
 struct Call {
     at: ClusterTime,
-    /// How much of the limit the call uses. `None` if it was never sent, so that it cannot open the vendor's window.
+    /// How much of the limit the call uses. `None` if it was never sent, so that it cannot open the vendor's
+    /// window.
     weight: Option<u64>,
     was_served: bool,
     /// Whether the resource's definition is unchanged since the grant.
@@ -123,7 +125,8 @@ fn forget_old_calls(calls: &mut VecDeque<Call>, window: &FixedWindow, now: Clust
     }
 }
 
-/// Marks the calls that were granted under the definition that `change` replaces. They no longer open windows.
+/// Marks the calls that were granted under the definition that `change` replaces. They no longer open
+/// windows.
 fn mark_outdated_calls(calls_by_counter: &mut CallsByCounter, change: &Change) {
     for ((resource, ..), calls) in calls_by_counter {
         if *resource == change.name || change.resets(resource) || change.redefines(resource).is_some() {

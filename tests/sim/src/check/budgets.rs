@@ -33,7 +33,8 @@ pub(super) fn check_slot_available(
                 return Ok(());
             }
         } else if budget.schedule.is_none() {
-            // This model does not follow schedules, so it protects only the reserves of budgets that are always open.
+            // This model does not follow schedules, so it protects only the reserves of budgets that are
+            // always open.
             reserved += reserve.saturating_sub(held);
         }
     }

@@ -1,10 +1,11 @@
-//! Collects the grants and vendor responses of one resource from the log, and its denials from the clients' replies.
+//! Collects the grants and vendor responses of one resource from the log, and its denials from the clients'
+//! replies.
 //!
-//! A refusal throttles a call (HTTP 429), and a rejection declares its API key invalid. A denial comes from Tollgate, not
-//! the vendor.
+//! A refusal throttles a call (HTTP 429), and a rejection declares its API key invalid. A denial comes from
+//! Tollgate, not the vendor.
 //!
-//! A [`Step`] is a command in the log, with its result. A request can name an operation and an endpoint. If it names both,
-//! [`action`] chooses the operation, and [`GrantedCall::endpoint`] the endpoint.
+//! A [`Step`] is a command in the log, with its result. A request can name an operation and an endpoint. If
+//! it names both, [`action`] chooses the operation, and [`GrantedCall::endpoint`] the endpoint.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ pub struct Response<'a> {
     pub newest_permit: PermitId,
     /// When a node first applied the step, in real time. No earlier denial can result from it.
     pub applied_at: Nanos,
-    /// An operator redefined or resumed the resource after the grant, so the limiter ignores the wait that the response requests.
+    /// An operator redefined or resumed the resource after the grant, so the limiter ignores the wait that
+    /// the response requests.
     pub is_overridden: bool,
     pub step: Step<'a>,
 }
@@ -138,8 +140,9 @@ pub fn first_applied_at(history: &History) -> BTreeMap<u64, Nanos> {
 impl<'a> GrantedCall<'a> {
     /// The call's endpoint, or else its operation.
     ///
-    /// `is_release` says whether the response came in a release or in a report. A report names the endpoint itself. A release
-    /// relies on the permit, which stores no endpoint before log version 4 (`REFUSALS_PAUSE_ENDPOINT_FIRST`).
+    /// `is_release` says whether the response came in a release or in a report. A report names the endpoint
+    /// itself. A release relies on the permit, which stores no endpoint before log version 4
+    /// (`REFUSALS_PAUSE_ENDPOINT_FIRST`).
     pub fn endpoint(&self, is_release: bool) -> &'a Label {
         let is_endpoint_lost =
             is_release && self.step.log_version < LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST;
@@ -161,7 +164,8 @@ impl<'a> Response<'a> {
         if self.is_overridden { None } else { self.answer.wait }
     }
 
-    /// The calls that the requested wait pauses from log version 6 on: the operation if the vendor says so, and otherwise the endpoint.
+    /// The calls that the requested wait pauses from log version 6 on: the operation if the vendor says so,
+    /// and otherwise the endpoint.
     pub fn paused_calls(&self) -> CallScope {
         let vendor_names_operation = self.answer.concerns.as_deref() == Some(&[CallLabel::Operation]);
         let is_release = matches!(self.step.command, Command::Release(_));
@@ -169,7 +173,8 @@ impl<'a> Response<'a> {
         CallScope { operation: operation.clone(), ..CallScope::of_key(self.call.key.clone()) }
     }
 
-    /// The call's operation, or else its endpoint. A permit from before log version 4 has no endpoint, but a report names it again.
+    /// The call's operation, or else its endpoint. A permit from before log version 4 has no endpoint, but a
+    /// report names it again.
     pub fn action(&self) -> &'a Label {
         let is_report = matches!(self.step.command, Command::Report(_));
         let log_version = if is_report { self.step.log_version } else { self.call.step.log_version };
@@ -187,7 +192,8 @@ pub fn action(acquire: &Acquire, log_version: LogVersion) -> &Label {
     if has_endpoints && acquire.operation.is_empty() { &acquire.endpoint } else { &acquire.operation }
 }
 
-/// The denials that clients received before any node applied an entry under log version 6 (`CONTROLLER_RESTRICTS`).
+/// The denials that clients received before any node applied an entry under log version 6
+/// (`CONTROLLER_RESTRICTS`).
 pub fn denials_before_log_version_6<'a>(
     history: &History,
     operations: &'a [Operation<'a>],

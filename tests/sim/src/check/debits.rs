@@ -49,7 +49,8 @@ impl<'a> Target<'a> {
 
     /// Returns the scope value of the counter that the permit debits, or `None` if the limit does not apply.
     ///
-    /// For a limit per consumer, for example, that is the name of the consumer. It is empty for a limit of the whole resource.
+    /// For a limit per consumer, for example, that is the name of the consumer. It is empty for a limit of
+    /// the whole resource.
     pub fn scope_value(&self, limit: &Limit) -> Option<Label> {
         let value = match limit.scope {
             Scope::Resource => return self.counts_against(limit).then(Label::default),
@@ -76,8 +77,8 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Matches ASCII text against a pattern. `**` matches any characters, `*` any characters except `/`, and `?` a single
-/// character except `/`.
+/// Matches ASCII text against a pattern. `**` matches any characters, `*` any characters except `/`, and `?`
+/// a single character except `/`.
 pub(super) fn matches_glob(pattern: &[u8], text: &[u8]) -> bool {
     match (pattern, text) {
         ([], text) => text.is_empty(),

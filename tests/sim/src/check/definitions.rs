@@ -1,10 +1,10 @@
 //! Tracks the definition of each resource while a checker replays the log.
 //!
-//! A resource without its own definition is an instance of the matching template with the longest prefix. A resource that
-//! matches a template but has its own definition is an override.
+//! A resource without its own definition is an instance of the matching template with the longest prefix. A
+//! resource that matches a template but has its own definition is an override.
 //!
-//! This model does not know whether an instance exists. A checker therefore keeps counting for an instance that the limiter
-//! has removed, and notices if the removal loses any usage.
+//! This model does not know whether an instance exists. A checker therefore keeps counting for an instance
+//! that the limiter has removed, and notices if the removal loses any usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,8 @@ pub struct Change<'a> {
 }
 
 impl<'a> Definitions<'a> {
-    /// Applies a log command to the definitions. Returns `None` if the command neither stores nor deletes a definition.
+    /// Applies a log command to the definitions. Returns `None` if the command neither stores nor deletes a
+    /// definition.
     pub fn apply(&mut self, step: &Step<'a>) -> Option<Change<'a>> {
         let name = step.stored_definition().map(|resource| &resource.name).or(step.deleted_resource())?;
         let before = self.clone();
@@ -52,8 +53,9 @@ impl<'a> Definitions<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Whether the resource `name` loses its use, permits and pauses: it has no definition left, or it is an instance that the
-    /// operator has deleted. An override that is deleted becomes an instance, and loses nothing.
+    /// Whether the resource `name` loses its use, permits and pauses: it has no definition left, or it is an
+    /// instance that the operator has deleted. An override that is deleted becomes an instance, and loses
+    /// nothing.
     pub fn resets(&self, name: &ResourceName) -> bool {
         let had_own_definition = self.before.by_name.contains_key(name);
         let is_deleted_instance = self.name == name && !had_own_definition;
@@ -65,7 +67,8 @@ impl<'a> Change<'a> {
         self.before.get(name).zip(self.after.get(name)).filter(|(old, new)| old != new)
     }
 
-    /// Whether the limit of the resource `name` keeps its counters. It must still be enforced, and count by the same scope.
+    /// Whether the limit of the resource `name` keeps its counters. It must still be enforced, and count by
+    /// the same scope.
     pub fn keeps_counters(&self, name: &ResourceName, limit: &LimitName) -> bool {
         let scope = |resource| enforced_limit(resource, limit).map(|limit| limit.scope);
         !self.resets(name) && self.redefines(name).is_none_or(|(old, new)| scope(old) == scope(new))
@@ -84,7 +87,8 @@ pub(super) fn unchanged_definitions<'a>(
     for operation in operations {
         match &operation.call.command {
             Command::CreateResource(resource, _) => {
-                // Retrying a creation changes nothing. With two different definitions, either may be in force.
+                // Retrying a creation changes nothing. With two different definitions, either may be in
+                // force.
                 if created.get(&resource.name).is_some_and(|earlier| **earlier != **resource) {
                     changed.insert(&resource.name);
                 } else {

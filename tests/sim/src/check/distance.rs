@@ -10,7 +10,8 @@ use crate::{fleet::Account, history::History};
 /// The time for the rounds of late permits that widen the tolerance. A new leader begins to count them again.
 const RECOVERY_TIME: Nanos = Nanos::from_secs(8);
 
-/// A simulated worker sometimes asks a follower first, which doubles its delay. That can spoil a few permits in a row.
+/// A simulated worker sometimes asks a follower first, which doubles its delay. That can spoil a few permits
+/// in a row.
 const UNUSED_IN_ROW_MAX: usize = 8;
 
 /// Checks that one leader does not keep granting permits that lead to no call.

@@ -80,7 +80,8 @@ fn admin_effect(command: &Command, outcome: &CommandOutcome) -> Option<AdminEffe
     Some((admin_command_text(command)?, generation))
 }
 
-/// Renewals and admin commands can repeat, so the log must have each at least as often as it was acknowledged.
+/// Renewals and admin commands can repeat, so the log must have each at least as often as it was
+/// acknowledged.
 fn check_log(operations: &[Operation], logged: &LoggedOperations, verdict: &mut Verdict) {
     let mut renewals = BTreeMap::<PermitId, u64>::new();
     let mut admin_effects = BTreeMap::<AdminEffect, u64>::new();
@@ -139,8 +140,8 @@ fn check_live_permits_are_held(
     run_ended_at: Nanos,
     verdict: &mut Verdict,
 ) {
-    // Skip instances whose definition may have changed, because a template or an override can take their slots away. The
-    // `revival` checker covers their permits, from the log.
+    // Skip instances whose definition may have changed, because a template or an override can take their
+    // slots away. The `revival` checker covers their permits, from the log.
     let never_changed = unchanged_definitions(operations);
     let administered =
         operations.iter().filter_map(|operation| operation.call.command.administered_resource());

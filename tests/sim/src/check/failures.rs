@@ -15,8 +15,8 @@ use super::{
 };
 use crate::history::{History, Operation, Reply};
 
-/// Groups the attempts of one operation, because the log does not show which attempt took effect. In the history, each attempt
-/// is an `Operation` of its own.
+/// Groups the attempts of one operation, because the log does not show which attempt took effect. In the
+/// history, each attempt is an `Operation` of its own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OperationKey<'a> {
     /// A request that has an id.
@@ -110,7 +110,8 @@ fn check_no_grant_after_denied_retry(history: &History, operations: &[Operation]
     }
 }
 
-/// Whether the step's log entry was proposed before the retry arrived, and first applied after the retry was denied.
+/// Whether the step's log entry was proposed before the retry arrived, and first applied after the retry was
+/// denied.
 fn was_pending_during_retry(history: &History, step: &Step, retry: &Operation, denied_at: Nanos) -> bool {
     let index = step.log_position.index;
     let Some(applied) = history.applied.iter().find(|applied| applied.entry.index == index) else {
@@ -121,8 +122,8 @@ fn was_pending_during_retry(history: &History, step: &Step, retry: &Operation, d
     proposed_at < arrived_at && denied_at < applied.at
 }
 
-/// Returns the last attempt and the time of its denial, if that denial covers all attempts: all earlier ones had reached a node
-/// before it did, and none may wait in the queue.
+/// Returns the last attempt and the time of its denial, if that denial covers all attempts: all earlier ones
+/// had reached a node before it did, and none may wait in the queue.
 fn denied_retry<'a>(attempts: &[&'a Operation<'a>]) -> Option<(Nanos, &'a Operation<'a>)> {
     let (last, earlier) = attempts.split_last()?;
     let is_retry = last.call.attempt > 1 && !earlier.is_empty();
@@ -176,7 +177,8 @@ mod tests {
     use super::{super::history_builder::*, *};
     use crate::history::Call;
 
-    /// A run in which the client gets `reply` to its command, and the log later has that command with the result `answer`.
+    /// A run in which the client gets `reply` to its command, and the log later has that command with the
+    /// result `answer`.
     fn replied_then_logged(command: Command, reply: Reply, answer: CommandResult) -> HistoryBuilder {
         let mut run = HistoryBuilder::new(resource_with_slots(2));
         run.log_at_ms(1, acquire("first"), permit_with_slot(1, 0));
@@ -188,7 +190,8 @@ mod tests {
 
     #[test]
     fn an_earlier_attempt_must_not_be_granted_after_its_retry_is_denied() {
-        // The retry arrives at 4 ms and is denied at 6 ms. Only a grant proposed before 4 ms and applied after 6 ms is wrong.
+        // The retry arrives at 4 ms and is denied at 6 ms. Only a grant proposed before 4 ms and applied
+        // after 6 ms is wrong.
         for (proposed_ms, granted_ms, is_valid) in [(2, 4, true), (2, 9, false), (5, 9, true)] {
             let mut run = HistoryBuilder::new(resource_with_slots(2));
             // Entry 2 created the resource.

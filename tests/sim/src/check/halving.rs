@@ -1,5 +1,6 @@
-//! Checks guarantee S13 of `docs/reference/guarantees.md` before log version 4: if the vendor refuses a call (HTTP 429) without
-//! saying when to retry, the limiter lowers the rate of grants to no less than half of the current rate.
+//! Checks guarantee S13 of `docs/reference/guarantees.md` before log version 4: if the vendor refuses a call
+//! (HTTP 429) without saying when to retry, the limiter lowers the rate of grants to no less than half of the
+//! current rate.
 //!
 //! A load is all calls that use one API key. Its *pace* is the lowered rate, which denials state.
 //!
@@ -18,7 +19,8 @@ use super::{
 };
 use crate::history::History;
 
-/// Up to this age, the limiter has no average rate for a load, so the rate is simply its grants divided by its age.
+/// Up to this age, the limiter has no average rate for a load, so the rate is simply its grants divided by
+/// its age.
 const YOUNG_LOAD_AGE: Nanos = Nanos::from_secs(9);
 
 /// Rates are computed over at least this duration, even if the load began more recently.
@@ -35,7 +37,8 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    /// Half of the load's rate at a refusal, in millionths per second. `None` if the limiter follows another rule.
+    /// Half of the load's rate at a refusal, in millionths per second. `None` if the limiter follows another
+    /// rule.
     fn half_rate_if_checkable(&self, step: &Step, answer: &VendorAnswer) -> Option<u64> {
         let age = step.now.cluster.since(self.began_at).max(SHORTEST_RATE_INTERVAL);
         let log_version_halves = step.log_version < LogVersion::SLOWDOWN_TO_ACCEPTED_RATE;
@@ -62,7 +65,8 @@ struct Refusal<'a> {
 pub fn check(history: &History, verdict: &mut Verdict) {
     let Some((resource, _)) = &history.account else { return };
     let Some(loads) = checkable_loads(history, resource) else { return };
-    // The refusal must predate log version 4, but its pace is checked until the controller takes over in version 6.
+    // The refusal must predate log version 4, but its pace is checked until the controller takes over in
+    // version 6.
     for denied in denials_before_log_version_6(history, &history.operations(), resource) {
         // `calls: None` means that the pace applies to all calls with the key.
         let DenialReason::Paced { key, pace, calls: None } = denied.reason else { continue };
@@ -132,7 +136,8 @@ fn checkable_loads<'a>(
     Some(loads)
 }
 
-/// Takes a call that was never sent out of its load, unless the load was already refused. Forgets a load that becomes empty.
+/// Takes a call that was never sent out of its load, unless the load was already refused. Forgets a load that
+/// becomes empty.
 fn subtract_unsent_call(loads: &mut BTreeMap<&Label, Load>, key: &Label, cost: u64) {
     let Some(load) = loads.get_mut(key) else { return };
     if load.first_refusal.is_some() {

@@ -186,7 +186,8 @@ pub fn resource_with_limit(kind: LimitKind) -> Resource {
     Resource::new(resource_name(), vec![limit])
 }
 
-/// A resource that allows this many concurrent calls. A lease lasts 10 s, and its slot is freed 1 s later (the *grace*).
+/// A resource that allows this many concurrent calls. A lease lasts 10 s, and its slot is freed 1 s later
+/// (the *grace*).
 pub fn resource_with_slots(slots: u32) -> Resource {
     resource_with_limit(LimitKind::Concurrency(Concurrency {
         lease_max: Nanos::from_secs(3600),

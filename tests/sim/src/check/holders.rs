@@ -55,7 +55,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Returns the name and slot count of each enforced, resource-wide concurrency limit that counts calls from their grant.
+/// Returns the name and slot count of each enforced, resource-wide concurrency limit that counts calls from
+/// their grant.
 fn checked_limits(resource: &Resource) -> impl Iterator<Item = (&LimitName, u32)> {
     let enforced = resource.limits.iter().filter(|limit| !limit.shadow && limit.scope == Scope::Resource);
     enforced.filter_map(|limit| {
@@ -130,7 +131,8 @@ fn end_at_release_or_silence(
         }
     }
 
-    // When a worker's heartbeats stop, the leader marks its permits as silent. It may reassign their slots after that.
+    // When a worker's heartbeats stop, the leader marks its permits as silent. It may reassign their slots
+    // after that.
     for (permit, marked_at) in sessions::marked_silent_at(history) {
         if let Some(holder) = holders.get_mut(&permit) {
             holder.end_by(marked_at);
@@ -159,7 +161,8 @@ enum Edge {
     Start,
 }
 
-/// Reports each moment at which two clients believe they hold the same slot, or the holders outnumber the slots.
+/// Reports each moment at which two clients believe they hold the same slot, or the holders outnumber the
+/// slots.
 fn check_holders_of_limit(
     resource: &ResourceName,
     limit: &LimitName,
@@ -225,7 +228,8 @@ mod tests {
 
     #[test]
     fn two_clients_must_not_hold_the_only_slot() {
-        // The first lease still runs at 9.9 s. Index 0 gives the same slot away twice, and index 1 exceeds the number of slots.
+        // The first lease still runs at 9.9 s. Index 0 gives the same slot away twice, and index 1 exceeds
+        // the number of slots.
         for index in [0, 1] {
             let mut run = HistoryBuilder::new(resource_with_slots(1));
             run.unlogged_call_ms(0..5, acquire("a"), permit_with_slot(1, 0));

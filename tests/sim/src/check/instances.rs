@@ -48,8 +48,8 @@ fn have_same_state(one: &InstanceList, other: &InstanceList) -> bool {
 
 /// Checks that each new instance fits within its template's maximum.
 ///
-/// A changed definition may lower the maximum, or move resources to a full template. So two consecutive lists are
-/// skipped if a definition changed between them, or an earlier change had not yet reached all instances.
+/// A changed definition may lower the maximum, or move resources to a full template. So two consecutive lists
+/// are skipped if a definition changed between them, or an earlier change had not yet reached all instances.
 fn check_max_instances(history: &History, instance_lists: &[&InstanceList], verdict: &mut Verdict) {
     let mut definitions = Definitions::default();
     let mut steps = steps(history).peekable();
@@ -121,7 +121,8 @@ fn instances_only_in<'a>(
     instance_list: &'a InstanceList,
     other: &'a InstanceList,
 ) -> impl Iterator<Item = &'a ResourceName> {
-    // The list maps each resource to its template. A resource without one has its own definition, and is no instance.
+    // The list maps each resource to its template. A resource without one has its own definition, and is no
+    // instance.
     let instances =
         instance_list.resources.iter().filter(|(_, template)| template.is_some()).map(|(name, _)| name);
     instances.filter(|name| !other.resources.contains_key(*name))
@@ -131,7 +132,8 @@ fn is_request_for(command: &Command, name: &ResourceName) -> bool {
     matches!(command, Command::Acquire(acquire) if acquire.resource == *name)
 }
 
-/// Whether the operation is a request for `name` that may wait, had arrived before `from`, and got its reply after `to`.
+/// Whether the operation is a request for `name` that may wait, had arrived before `from`, and got its reply
+/// after `to`.
 fn waits_for(operation: &Operation, name: &ResourceName, from: Nanos, to: Nanos) -> bool {
     matches!(&operation.call.command, Command::Acquire(acquire) if acquire.resources().any(|other| other == name))
         && !operation.call.max_wait.is_zero()

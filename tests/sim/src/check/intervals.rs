@@ -24,8 +24,8 @@ use super::{
 };
 use crate::history::{History, Operation};
 
-/// An interval may contain `burst`, plus `per_period` for each `period`. If `max_interval` is set, longer intervals
-/// are not limited.
+/// An interval may contain `burst`, plus `per_period` for each `period`. If `max_interval` is set, longer
+/// intervals are not limited.
 struct Guarantee {
     max_interval: Option<Nanos>,
     burst: u64,
@@ -113,7 +113,8 @@ fn exhausted_limit<'a>(
     limits.iter().find(|limit| limit.name == *name && !limit.shadow)
 }
 
-/// Collects all releases except the definite failures, because a release with an unknown outcome may have refunded its cost.
+/// Collects all releases except the definite failures, because a release with an unknown outcome may have
+/// refunded its cost.
 fn settlements<'a>(operations: &[Operation<'a>]) -> Settlements<'a> {
     let mut settlements = Settlements::default();
     for operation in operations {
@@ -152,7 +153,8 @@ fn debits_by_counter<'a>(
     counters
 }
 
-/// Returns what this kind of limit guarantees, if it is checked here. `max_weight` is the largest weight of a single grant.
+/// Returns what this kind of limit guarantees, if it is checked here. `max_weight` is the largest weight of a
+/// single grant.
 fn guarantee(kind: &LimitKind, max_weight: u64, drift_ppm: u64) -> Option<Guarantee> {
     match kind {
         LimitKind::TokenBucket(bucket) => Some(Guarantee {
@@ -161,7 +163,8 @@ fn guarantee(kind: &LimitKind, max_weight: u64, drift_ppm: u64) -> Option<Guaran
             per_period: bucket.refill_amount,
             period: bucket.refill_period,
         }),
-        // A leaky bucket grants first and pauses afterwards, so an interval can exceed the rate by its last grant.
+        // A leaky bucket grants first and pauses afterwards, so an interval can exceed the rate by its last
+        // grant.
         LimitKind::LeakyBucket(bucket) => Some(Guarantee {
             max_interval: None,
             burst: max_weight,
@@ -183,8 +186,8 @@ fn guarantee(kind: &LimitKind, max_weight: u64, drift_ppm: u64) -> Option<Guaran
 
 /// Finds an interval with more grants than allowed.
 ///
-/// `grants` must be in the order of their replies. The fullest intervals begin with an invocation and end with a reply, so
-/// only those are tried.
+/// `grants` must be in the order of their replies. The fullest intervals begin with an invocation and end
+/// with a reply, so only those are tried.
 fn find_overfull_interval<'g, 'a>(
     guarantee: &Guarantee,
     grants: &'g [Debit<'a>],
@@ -204,7 +207,8 @@ fn find_overfull_interval<'g, 'a>(
             granted += u128::from(grant.weight);
             let longest_elapsed = u128::from(elapsed + max_drift_ns(elapsed, drift_ppm));
             let period = u128::from(guarantee.period.0);
-            // Both sides of the comparison are multiplied by the period, which avoids a division and its rounding.
+            // Both sides of the comparison are multiplied by the period, which avoids a division and its
+            // rounding.
             let scaled_allowed =
                 u128::from(guarantee.burst) * period + longest_elapsed * u128::from(guarantee.per_period);
             if granted * period > scaled_allowed {

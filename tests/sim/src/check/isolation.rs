@@ -42,8 +42,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Tracks which request ids a client has used for different requests. `RequestIdReused` is then a fair answer to any of those
-/// requests, because a returned grant frees the id.
+/// Tracks which request ids a client has used for different requests. `RequestIdReused` is then a fair answer
+/// to any of those requests, because a returned grant frees the id.
 #[derive(Default)]
 struct RequestIds<'a> {
     first_requests: BTreeMap<(ClientId, &'a RequestId), &'a Acquire>,
@@ -112,7 +112,8 @@ fn check_request(
     }
 }
 
-/// Checks that renewing or releasing a foreign or unknown permit fails with `PermitEnded`. Returns the violation, if any.
+/// Checks that renewing or releasing a foreign or unknown permit fails with `PermitEnded`. Returns the
+/// violation, if any.
 ///
 /// `resource` is the permit's resource, or `None` for an unknown permit.
 fn check_renewal_or_release(

@@ -1,6 +1,6 @@
-//! Checks S13 from log version 4 on: if the vendor rejects an API key and another key is usable, the limiter stops granting
-//! the rejected key for ten seconds. It does so by opening that key's circuit. No other circuit may open, because the
-//! simulated resource has no circuit breaker configured.
+//! Checks S13 from log version 4 on: if the vendor rejects an API key and another key is usable, the limiter
+//! stops granting the rejected key for ten seconds. It does so by opening that key's circuit. No other
+//! circuit may open, because the simulated resource has no circuit breaker configured.
 //!
 //! `docs/reference/guarantees.md` defines S13.
 
@@ -57,7 +57,8 @@ fn check_no_other_circuit_opens(
     }
 }
 
-/// Checks that the rejected key is not granted during `REJECTED_KEY_UNUSED_FOR`, unless an operator resumes the resource.
+/// Checks that the rejected key is not granted during `REJECTED_KEY_UNUSED_FOR`, unless an operator resumes
+/// the resource.
 fn check_rejected_key_is_unused<'a>(
     history: &History,
     log: &CallLog<'a>,
@@ -75,7 +76,8 @@ fn check_rejected_key_is_unused<'a>(
     }
     let is_reported_by_release = matches!(rejection.step.command, Command::Release(_));
     if !is_reported_by_release {
-        // A separate report may come after the release, when the limiter no longer knows whether it chose the key.
+        // A separate report may come after the release, when the limiter no longer knows whether it chose the
+        // key.
         return;
     }
     verdict.count("S13 rejected keys", 1);

@@ -1,9 +1,12 @@
-//! Finds the calls that a window may count for longer than usual, so that the `figures` checker can allow for them.
+//! Finds the calls that a window may count for longer than usual, so that the `figures` checker can allow for
+//! them.
 //!
-//! A worker should send its call within the dispatch tolerance after the grant. If a permit is returned unused after more
-//! than half of that time, workers seem to be running late. For the next minute, the resource counts calls from their end.
+//! A worker should send its call within the dispatch tolerance after the grant. If a permit is returned
+//! unused after more than half of that time, workers seem to be running late. For the next minute, the
+//! resource counts calls from their end.
 //!
-//! A call also counts from a later time if its tolerance was widened, or if it was granted before the vendor's first response.
+//! A call also counts from a later time if its tolerance was widened, or if it was granted before the
+//! vendor's first response.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +20,12 @@ const FIRST_VERSION_WITH_LATE_CALLS: LogVersion = LogVersion(3);
 /// How long workers count as late after one of them returned a permit late.
 const LATENESS_LASTS: Nanos = Nanos::from_secs(60);
 
-/// The effective grant time of each late call: its end minus the tolerance, but no earlier than its real grant.
+/// The effective grant time of each late call: its end minus the tolerance, but no earlier than its real
+/// grant.
 pub struct LateCalls {
     effective_grant_times: BTreeMap<PermitId, ClusterTime>,
-    /// The same for wider tolerances and first responses, which apply even beyond the call's usual time in the window.
+    /// The same for wider tolerances and first responses, which apply even beyond the call's usual time in
+    /// the window.
     postponed: BTreeMap<PermitId, ClusterTime>,
 }
 
@@ -58,8 +63,8 @@ impl LateCalls {
 
     /// Returns the latest time from which a window may count the permit's call.
     ///
-    /// That is the effective grant time of a late call, if the call was still in the window then. Otherwise it is
-    /// `granted_at`. A call stays in the window for `time_in_window`.
+    /// That is the effective grant time of a late call, if the call was still in the window then. Otherwise
+    /// it is `granted_at`. A call stays in the window for `time_in_window`.
     pub fn counts_from(
         &self,
         permit: PermitId,

@@ -1,4 +1,5 @@
-//! Flattens the recorded Raft log into steps for the checkers. A step is one command with its result and timestamp.
+//! Flattens the recorded Raft log into steps for the checkers. A step is one command with its result and
+//! timestamp.
 
 use std::fmt;
 
@@ -90,7 +91,8 @@ impl<'a> Step<'a> {
         (target.resource == resource).then_some(grant)
     }
 
-    /// Returns the restriction that this step sets because of the vendor's responses. A wider tolerance has another cause.
+    /// Returns the restriction that this step sets because of the vendor's responses. A wider tolerance has
+    /// another cause.
     pub fn restriction(&self) -> Option<&'a Restrict> {
         let Command::Restrict(restrict) = self.command else { return None };
         (!matches!(restrict.restriction, Restriction::Tolerance(_))).then_some(restrict)
@@ -105,7 +107,8 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Returns the call that this step describes, if it is a successful release, or a successful report that names a permit.
+    /// Returns the call that this step describes, if it is a successful release, or a successful report that
+    /// names a permit.
     pub(super) fn reported_call(&self) -> Option<ReportedCall<'a>> {
         match (self.command, self.result) {
             (Command::Release(release), Ok(CommandOutcome::Released(..))) => Some(ReportedCall {
@@ -124,8 +127,8 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Whether the command says that its permit is unused. If it succeeds (see [`Step::ended_permit`]), that refunds the cost and
-    /// frees the request id.
+    /// Whether the command says that its permit is unused. If it succeeds (see [`Step::ended_permit`]), that
+    /// refunds the cost and frees the request id.
     pub fn was_not_sent(&self) -> bool {
         match self.command {
             Command::Release(release) => release.outcome == CallOutcome::NotSent,

@@ -1,12 +1,12 @@
 //! Checkers that verify a recorded run. They are written from the guarantees (the `.proto` files and
 //! `docs/reference/guarantees.md`), and share only types with the limiter.
 //!
-//! Some checkers read only the clients' view, so that a wrong log cannot mislead them. Some read the log, whose
-//! timestamps are exact. The rest compare the two.
+//! Some checkers read only the clients' view, so that a wrong log cannot mislead them. Some read the log,
+//! whose timestamps are exact. The rest compare the two.
 //!
-//! Labels such as S1 and L3 name safety and liveness guarantees. The log version selects the limiter's behaviour for
-//! each log entry, so some checkers apply only to certain versions.
-//! *Cluster time* is the time that leaders write into the log.
+//! Labels such as S1 and L3 name safety and liveness guarantees. The log version selects the limiter's
+//! behaviour for each log entry, so some checkers apply only to certain versions. *Cluster time* is the time
+//! that leaders write into the log.
 //!
 //! | file | property | evidence |
 //! |---|---|---|

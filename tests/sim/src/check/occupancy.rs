@@ -54,13 +54,14 @@ impl SlotUse {
     }
 }
 
-/// How long a slot stays taken after its lease has expired. The *grace* allows for a holder whose clock runs slow, and the
-/// *quarantine* for a call that may still be running.
+/// How long a slot stays taken after its lease has expired. The *grace* allows for a holder whose clock runs
+/// slow, and the *quarantine* for a call that may still be running.
 fn kept_after_lease(concurrency: &Concurrency) -> Nanos {
     concurrency.grace + concurrency.quarantine
 }
 
-/// When a call that counts as unanswered from `now` gives up its slot. `None` if the limit does not state how long calls take.
+/// When a call that counts as unanswered from `now` gives up its slot. `None` if the limit does not state how
+/// long calls take.
 fn unanswered_call_end(concurrency: &Concurrency, now: ClusterTime) -> Option<ClusterTime> {
     let call_time = concurrency.unanswered_hold?;
     Some(now + call_time.max(concurrency.quarantine))
@@ -85,7 +86,8 @@ impl Occupancy {
         self.taken.iter().filter(|(begin, end)| *begin <= to && from <= *end).count() >= self.slots as usize
     }
 
-    /// Returns the first time span from `from` to `to` that is longer than `length` and in which a slot is certainly free.
+    /// Returns the first time span from `from` to `to` that is longer than `length` and in which a slot is
+    /// certainly free.
     pub fn first_free_span(&self, from: Nanos, to: Nanos, length: Nanos) -> Option<(Nanos, Nanos)> {
         // The occupancy changes only at these moments.
         let mut moments: Vec<_> = self.taken.iter().flat_map(|(begin, end)| [*begin, *end]).collect();
@@ -161,7 +163,8 @@ fn update_expiry(uses: &mut BTreeMap<PermitId, SlotUse>, step: &Step, concurrenc
         }
         (Command::MarkAlive(permit), Ok(_)) => {
             let Some(slot_use) = uses.get_mut(permit) else { return };
-            // The slot follows its lease again, but the limiter does not undo an extension that the silence has caused.
+            // The slot follows its lease again, but the limiter does not undo an extension that the silence
+            // has caused.
             slot_use.keep_until_call_ends(concurrency, now);
             slot_use.silent_until = None;
         }

@@ -45,7 +45,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     by_reply.sort_by_key(|logged| logged.replied_at);
     by_invocation.sort_by_key(|logged| logged.operation.invoked_at);
 
-    // Walk both lists through time together. Of the operations that have finished, remember the one that is last in the log.
+    // Walk both lists through time together. Of the operations that have finished, remember the one that is
+    // last in the log.
     let mut by_reply = by_reply.into_iter().peekable();
     let mut last_in_log: Option<LoggedOperation> = None;
     for LoggedOperation { operation, index, .. } in by_invocation {

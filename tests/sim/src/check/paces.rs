@@ -1,13 +1,16 @@
-//! Checks that only several refusals lower the pace, and only to about the rate that the vendor accepted. This is a part of
-//! guarantee S13, for log versions 4 and 5. [`halving`](super::halving) checks the earlier versions.
+//! Checks that only several refusals lower the pace, and only to about the rate that the vendor accepted.
+//! This is a part of guarantee S13, for log versions 4 and 5. [`halving`](super::halving) checks the earlier
+//! versions.
 //!
 //! Lowering the pace takes at least four refused permits. Three of them must be independent, which means that
 //! they are not retries of a call that had already failed.
 //!
-//! The check does not repeat the limiter's estimate of the accepted rate. It takes the lowest rate that any measurement could
-//! have found, and requires 85 % of that. If the vendor accepted 2 calls a second, a pace of 1.9 passes, and a pace of 1 fails.
+//! The check does not repeat the limiter's estimate of the accepted rate. It takes the lowest rate that any
+//! measurement could have found, and requires 85 % of that. If the vendor accepted 2 calls a second, a pace
+//! of 1.9 passes, and a pace of 1 fails.
 //!
-//! `docs/reference/guarantees.md` defines S13. The checked code is in `server/cluster/limiter/src/state/legacy/`.
+//! `docs/reference/guarantees.md` defines S13. The checked code is in
+//! `server/cluster/limiter/src/state/legacy/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,19 +31,20 @@ use crate::{fleet::Account, history::History};
 const REFUSALS_MIN: usize = 4;
 const INDEPENDENT_MIN: usize = 3;
 
-/// The rate is checked until a key has this many refusals: four to set the pace, and three (`SEVERAL` in `backoff.rs`) for each
-/// of two further cuts.
+/// The rate is checked until a key has this many refusals: four to set the pace, and three (`SEVERAL` in
+/// `backoff.rs`) for each of two further cuts.
 const CHECKED_REFUSALS_MAX: usize = 10;
 
-/// Each of those three steps keeps 95 % of the rate (`LEVEL_PERCENT` in `backoff.rs`), and 0.95³ is just over 85 %.
+/// Each of those three steps keeps 95 % of the rate (`LEVEL_PERCENT` in `backoff.rs`), and 0.95³ is just over
+/// 85 %.
 const PERCENT_OF_ACCEPTED_RATE_MIN: u64 = 85;
 
 /// Rates are in millionths of a call per second, so two calls per second are 2,000,000.
 const MILLIONTHS_PER_CALL: u128 = 1_000_000;
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
-/// The limiter counts calls per interval (`load.rs`), so a measurement does not start exactly one window ago. The check allows it
-/// to miss the oldest eighth of the window.
+/// The limiter counts calls per interval (`load.rs`), so a measurement does not start exactly one window ago.
+/// The check allows it to miss the oldest eighth of the window.
 const MISSED_WINDOW_DIVISOR: u64 = 8;
 
 /// The first report that the vendor refused the call of a permit.
@@ -56,8 +60,9 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     let log = CallLog::from_history(history, resource);
     let refusals = first_refusals(&log);
 
-    // A run can upgrade its log version midway. A refusal before version 4 may have halved the pace, so nothing can be checked.
-    // A grant before version 4 is missing from the limiter's measurement, so only the number of refusals can be checked.
+    // A run can upgrade its log version midway. A refusal before version 4 may have halved the pace, so
+    // nothing can be checked. A grant before version 4 is missing from the limiter's measurement, so only the
+    // number of refusals can be checked.
     if refusals.iter().any(|refusal| uses_halving(refusal.response.step.log_version)) {
         return;
     }
@@ -91,8 +96,9 @@ fn uses_halving(log_version: LogVersion) -> bool {
     log_version < LogVersion::SLOWDOWN_TO_ACCEPTED_RATE
 }
 
-/// Returns the period over which to measure the accepted rate, if the run has a `Strict` account. That account defines a single
-/// sliding window, of which the vendor allows half, and neither the definition nor the vendor's limit ever changes.
+/// Returns the period over which to measure the accepted rate, if the run has a `Strict` account. That
+/// account defines a single sliding window, of which the vendor allows half, and neither the definition nor
+/// the vendor's limit ever changes.
 fn constant_window(history: &History, resource: &ResourceName, account: &Account) -> Option<Nanos> {
     if *account != Account::Strict {
         return None;
@@ -108,7 +114,8 @@ fn constant_window(history: &History, resource: &ResourceName, account: &Account
 /// Returns one refusal per permit, and marks the refusals of retries.
 fn first_refusals<'a>(log: &'a CallLog<'a>) -> Vec<Refusal<'a>> {
     let mut refused_permits = BTreeSet::new();
-    // By call id: the newest permit that existed when the call was last refused. A higher permit id was granted later.
+    // By call id: the newest permit that existed when the call was last refused. A higher permit id was
+    // granted later.
     let mut newest_permit_at_refusal = BTreeMap::new();
     let mut refusals = Vec::new();
     for response in &log.responses {
@@ -185,7 +192,8 @@ impl AcceptedCalls {
         }
     }
 
-    /// The lowest accepted rate at any refusal that may have set the pace, that is, from the fourth refusal on.
+    /// The lowest accepted rate at any refusal that may have set the pace, that is, from the fourth refusal
+    /// on.
     fn lowest_rate_at_refusals(&self, window: Nanos, refusals: &[&Refusal]) -> u64 {
         let candidates = refusals.iter().skip(REFUSALS_MIN - 1);
         candidates.map(|refusal| self.lowest_rate(window, refusal.response.at())).min().unwrap_or(0)
@@ -221,8 +229,8 @@ mod tests {
     const ACCEPTED_RATE: u64 = 2_000_000;
     const NEAR_ACCEPTED_RATE: u64 = ACCEPTED_RATE * 95 / 100;
 
-    /// The vendor accepts eight calls within a window of four seconds, and then refuses the calls with these ids.
-    /// A later request is denied because grants are paced at `rate`.
+    /// The vendor accepts eight calls within a window of four seconds, and then refuses the calls with these
+    /// ids. A later request is denied because grants are paced at `rate`.
     fn paced_after_refusing(call_ids: &[u64], rate: u64) -> HistoryBuilder {
         let window = SlidingWindow::new(16, Nanos::from_secs(4), 10);
         let mut run = HistoryBuilder::with_log_version(

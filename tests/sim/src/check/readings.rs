@@ -22,7 +22,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     check_reports_after_release(&operations, verdict);
 }
 
-/// Checks that nodes use the vendor's preset (its built-in feedback rules) that the simulated account was created with.
+/// Checks that nodes use the vendor's preset (its built-in feedback rules) that the simulated account was
+/// created with.
 fn check_nodes_use_the_preset(history: &History, operations: &[Operation], verdict: &mut Verdict) {
     let vendors: BTreeMap<&ResourceName, &Label> = operations
         .iter()

@@ -30,7 +30,8 @@ pub(super) fn promised_lease(operation: &Operation) -> Option<(PermitId, Nanos)>
     }
 }
 
-/// The earliest real time at which a lease can end. It began no earlier than the request, and the leader's clock may run fast.
+/// The earliest real time at which a lease can end. It began no earlier than the request, and the leader's
+/// clock may run fast.
 pub(super) fn earliest_lease_end(operation: &Operation, lease: Nanos, drift_ppm: u64) -> Nanos {
     operation.invoked_at + shortest_real_time(lease, drift_ppm)
 }

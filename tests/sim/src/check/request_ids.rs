@@ -1,5 +1,5 @@
-//! Checks S5: requests are idempotent. During the retention period, a request with the same id and body gets the same permit,
-//! and debits nothing more. A request with the same id but a different body is rejected.
+//! Checks S5: requests are idempotent. During the retention period, a request with the same id and body gets
+//! the same permit, and debits nothing more. A request with the same id but a different body is rejected.
 //!
 //! The property is checked twice: in the log, and in the replies that the clients received.
 //!
@@ -18,8 +18,8 @@ use super::{
 };
 use crate::history::{History, Operation};
 
-/// How long the public API says that granted request ids are remembered. It also limits them to a million, which no run
-/// reaches.
+/// How long the public API says that granted request ids are remembered. It also limits them to a million,
+/// which no run reaches.
 const RETENTION: Nanos = Nanos::from_secs(600);
 
 /// Checks the history for the properties that this module describes.

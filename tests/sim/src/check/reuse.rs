@@ -61,7 +61,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// When the limiter first had a reason to delay requests although a slot is free: a restriction, or a failed vendor call.
+/// When the limiter first had a reason to delay requests although a slot is free: a restriction, or a failed
+/// vendor call.
 fn first_throttled_at(
     history: &History,
     resource: &ResourceName,
@@ -77,8 +78,9 @@ fn first_throttled_at(
 
 /// Whether the response is a failure that gives the limiter a reason to delay requests.
 ///
-/// From log version 6 on, a failed call is a reason only if the vendor requests a wait or rejects the key, or if the limit
-/// sets no `unanswered_hold`. In the last case, refusals make unanswered calls keep their slots for longer.
+/// From log version 6 on, a failed call is a reason only if the vendor requests a wait or rejects the key, or
+/// if the limit sets no `unanswered_hold`. In the last case, refusals make unanswered calls keep their slots
+/// for longer.
 fn may_delay_requests(response: &Response, concurrency: &Concurrency) -> bool {
     if response.outcome == CallOutcome::Ok {
         return false;
@@ -106,7 +108,8 @@ fn resources_to_check<'a>(
         match &operation.call.command {
             // A request with alternatives does not wait for any single resource.
             Command::Acquire(acquire) if !acquire.alternatives.is_empty() => {}
-            // After two attempts without a response from the vendor, a retry may wait although a slot is free.
+            // After two attempts without a response from the vendor, a retry may wait although a slot is
+            // free.
             Command::Acquire(acquire)
                 if acquire.call_id.is_some_and(|call| unanswered_twice.contains(&call)) => {}
             Command::Acquire(acquire) => by_name.entry(&acquire.resource).or_default().push(operation),
@@ -203,7 +206,8 @@ mod tests {
     use super::{super::history_builder::*, *};
     use crate::history::{Call, Reply};
 
-    /// The holder of the only slot never releases it. With a lease of 10 s and a grace of 1 s, it must be free at 11.25 s.
+    /// The holder of the only slot never releases it. With a lease of 10 s and a grace of 1 s, it must be
+    /// free at 11.25 s.
     fn crashed_holder() -> HistoryBuilder {
         let mut run = HistoryBuilder::new(resource_with_slots(1));
         run.logged_call_ms(0..5, acquire("a"), permit_with_slot(1, 0));
@@ -233,8 +237,8 @@ mod tests {
         }
     }
 
-    /// A request waits for a crashed holder's slot, which is free at 11.25 s, and is granted at 15 s. Each pair gives
-    /// the start and the end of a handover, during which there is no leader.
+    /// A request waits for a crashed holder's slot, which is free at 11.25 s, and is granted at 15 s. Each
+    /// pair gives the start and the end of a handover, during which there is no leader.
     fn served_late_with_handovers_ms(leaderless_intervals: &[(u64, u64)]) -> HistoryBuilder {
         let mut run = crashed_holder();
         let op = run.request_at_ms(7_000, Call { max_wait: Nanos::from_secs(30), ..Call::new(acquire("b")) });

@@ -1,8 +1,8 @@
-//! Checks S14 at the vendor: each call that runs there has a slot. So no call starts while as many others run as the limit has
-//! slots, and no grant shows more free slots than the running calls leave.
+//! Checks S14 at the vendor: each call that runs there has a slot. So no call starts while as many others run
+//! as the limit has slots, and no grant shows more free slots than the running calls leave.
 //!
-//! A running call is left out only where the guarantee ends: its worker is gone and it is longer than every served call, or a
-//! worker has cancelled it and gone on working. The calls are shorter than their leases.
+//! A running call is left out only where the guarantee ends: its worker is gone and it is longer than every
+//! served call, or a worker has cancelled it and gone on working. The calls are shorter than their leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,13 @@
-//! Checks S13 before log version 6: a vendor's refusal (HTTP 429) pauses the calls that it concerns for as long as the vendor
-//! says, and no other calls.
+//! Checks S13 before log version 6: a vendor's refusal (HTTP 429) pauses the calls that it concerns for as
+//! long as the vendor says, and no other calls.
 //!
-//! A call's *action* is its operation, or else its endpoint. The log version decides which calls a refusal concerns:
+//! A call's *action* is its operation, or else its endpoint. The log version decides which calls a refusal
+//! concerns:
 //!
-//! * Version 3: all calls with the same API key, unless the vendor states that it concerns only the operation.
-//! * Versions 4 and 5: the calls with the same action. It widens to the whole key if the vendor refuses a second action
-//!   within ten seconds, and neither refusal states its scope.
+//! * Version 3: all calls with the same API key, unless the vendor states that it concerns only the
+//!   operation.
+//! * Versions 4 and 5: the calls with the same action. It widens to the whole key if the vendor refuses a
+//!   second action within ten seconds, and neither refusal states its scope.
 //!
 //! `docs/reference/guarantees.md` defines S13.
 

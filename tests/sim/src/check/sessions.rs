@@ -1,14 +1,17 @@
-//! Checks how the leader treats workers that stop sending heartbeats. The leader marks such a worker's permits with
-//! `MarkSilent`, so that their slots can be freed before their leases end. A *session* identifies a worker, and its
-//! heartbeats and requests are its *signs of life*.
+//! Checks how the leader treats workers that stop sending heartbeats. The leader marks such a worker's
+//! permits with `MarkSilent`, so that their slots can be freed before their leases end. A *session*
+//! identifies a worker, and its heartbeats and requests are its *signs of life*.
 //!
-//! Most permits are for one vendor call, and the messages below refer to such a permit as a *call*. A *plain permit* is not tied
-//! to one call. It keeps its slot even if its worker falls silent, so it must never be marked.
+//! Most permits are for one vendor call, and the messages below refer to such a permit as a *call*. A *plain
+//! permit* is not tied to one call. It keeps its slot even if its worker falls silent, so it must never be
+//! marked.
 //!
 //! The properties have the numbers of `docs/reference/guarantees.md`:
 //!
-//! * S14: a permit is marked only after 5 s of silence, and each grant for a vendor call has a deadline for sending the call.
-//! * L8: after the faults have healed, a silent worker's queued requests get no permits, and its calls are marked in time.
+//! * S14: a permit is marked only after 5 s of silence, and each grant for a vendor call has a deadline for
+//!   sending the call.
+//! * L8: after the faults have healed, a silent worker's queued requests get no permits, and its calls are
+//!   marked in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +32,9 @@ const MARK_AFTER: Nanos = Nanos::from_secs(5);
 
 /// The longest silence after which a permit may still be unmarked.
 ///
-/// This is deliberately stricter than the 10 s that L8 promises. Those include time for the loss of a follower, whereas this
-/// check covers only the fault-free end of a run. That part is also too short to test a bound of 10 s.
+/// This is deliberately stricter than the 10 s that L8 promises. Those include time for the loss of a
+/// follower, whereas this check covers only the fault-free end of a run. That part is also too short to test
+/// a bound of 10 s.
 const MARKED_WITHIN: Nanos = Nanos::from_secs(7);
 
 /// Extra time for the leader's timer to fire, and for a request to get from the queue into the log.
@@ -163,7 +167,8 @@ fn check_mark_is_justified(history: &History, granted: Proposal, marked: Proposa
     }
 }
 
-/// L8: if a permit stayed open and unmarked up to `until`, no silence of its worker may have exceeded `MARKED_WITHIN`.
+/// L8: if a permit stayed open and unmarked up to `until`, no silence of its worker may have exceeded
+/// `MARKED_WITHIN`.
 fn check_mark_is_not_overdue(history: &History, granted: Proposal, until: Nanos, verdict: &mut Verdict) {
     let Some(session) = granted.step.acquire().and_then(session_of_vendor_call) else { return };
     if !has_stable_leader(history, granted.at, until) {
@@ -177,7 +182,8 @@ fn check_mark_is_not_overdue(history: &History, granted: Proposal, until: Nanos,
     }
 }
 
-/// S14: each new grant for a vendor call in a session must say how soon the call has to be sent (`use_within`).
+/// S14: each new grant for a vendor call in a session must say how soon the call has to be sent
+/// (`use_within`).
 fn check_deadlines(history: &History, operations: &[Operation], verdict: &mut Verdict) {
     let accepted = accepted_operations(history);
     for operation in operations.iter().filter(|operation| accepted.contains(&operation.op)) {
@@ -196,8 +202,8 @@ fn check_deadlines(history: &History, operations: &[Operation], verdict: &mut Ve
     }
 }
 
-/// The longest gap between the session's signs of life at this node, among the gaps that overlap `from..=to`. A gap counts from
-/// its real start, even if that is before `from`, but only up to `to`.
+/// The longest gap between the session's signs of life at this node, among the gaps that overlap `from..=to`.
+/// A gap counts from its real start, even if that is before `from`, but only up to `to`.
 fn longest_silence(history: &History, session: &str, node: NodeId, from: Nanos, to: Nanos) -> Nanos {
     let activities = history
         .session_activity
@@ -254,8 +260,8 @@ fn requests_in_sessions<'a>(history: &History, operations: &[Operation<'a>]) -> 
     ids
 }
 
-/// The session that a simulated worker has written into the request's id: `session-…-NUMBER`, with an optional `plain-`
-/// in front.
+/// The session that a simulated worker has written into the request's id: `session-…-NUMBER`, with an
+/// optional `plain-` in front.
 fn session_of(acquire: &Acquire) -> Option<&str> {
     let id = acquire.request_id.as_ref()?.as_str();
     let (session, _number) = id.trim_start_matches("plain-").rsplit_once('-')?;

@@ -5,7 +5,8 @@
 //!
 //! `docs/reference/guarantees.md` defines L4.
 //!
-//! An `Operation` is a client's call to the cluster. It is unrelated to `acquire.operation`, the label that selects limits.
+//! An `Operation` is a client's call to the cluster. It is unrelated to `acquire.operation`, the label that
+//! selects limits.
 
 use std::collections::BTreeMap;
 

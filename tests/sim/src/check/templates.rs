@@ -1,4 +1,5 @@
-//! Checks that a name that a template matches behaves like a defined resource, whether or not its instance exists.
+//! Checks that a name that a template matches behaves like a defined resource, whether or not its instance
+//! exists.
 //!
 //! * A request for that name never fails because the resource is unknown.
 //! * Every grant shows the amounts of the latest definition.
@@ -119,8 +120,8 @@ fn check_grant(step: &Step, definitions: &Definitions, pauses: &Pauses, verdict:
     }
 }
 
-/// The node may have replied from any state that it had between the request's arrival and the reply. It may report an unknown resource
-/// only if one of these states lacks a definition that the request needs.
+/// The node may have replied from any state that it had between the request's arrival and the reply. It may
+/// report an unknown resource only if one of these states lacks a definition that the request needs.
 fn check_not_found_reply(
     history: &History,
     operation: &Operation,

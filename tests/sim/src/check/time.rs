@@ -53,7 +53,8 @@ fn check_not_ahead_of_real_time(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Checks that no more cluster time than real time passes between any two entries. It may lag, but must not catch up.
+/// Checks that no more cluster time than real time passes between any two entries. It may lag, but must not
+/// catch up.
 fn check_not_faster_than_real_time(history: &History, verdict: &mut Verdict) {
     let mut lowest_lead: Option<(i128, &Entry)> = None;
     let leaky_resources = resources_with_leaky_bucket(history);
@@ -81,8 +82,8 @@ fn check_not_faster_than_real_time(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Whether the entry may have a backdated timestamp, because it contains only requests for `leaky_resources`, which have a
-/// leaky bucket. Such a request can be stamped with the time at which it became due.
+/// Whether the entry may have a backdated timestamp, because it contains only requests for `leaky_resources`,
+/// which have a leaky bucket. Such a request can be stamped with the time at which it became due.
 fn may_be_backdated(entry: &Entry, leaky_resources: &BTreeSet<&ResourceName>) -> bool {
     let requests_leaky_resource = |command: &Command| match command {
         Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } => acquire
@@ -128,7 +129,8 @@ mod tests {
             let mut run = HistoryBuilder::new(resource_with_slots(2));
             run.log_at_ms(5, acquire("a"), permit_with_slot(1, 0));
             run.log_at_ms(later_ms, acquire("b"), permit_with_slot(2, 1));
-            // The entries are proposed at 45 ms and 1,540 ms. So the first stamp lags by 40 ms, and the second must too.
+            // The entries are proposed at 45 ms and 1,540 ms. So the first stamp lags by 40 ms, and the
+            // second must too.
             let entries: Vec<_> = run.history.log().map(|entry| (entry.index, entry.term)).collect();
             for ((index, term), at_ms) in entries.into_iter().rev().zip([1_540, 45]) {
                 run.history.propose(Nanos::from_millis(at_ms), index, term);

@@ -1,9 +1,10 @@
-//! Checks S2 for vendor calls that got no response. The vendor may still be working on such a call, so its slot stays taken
-//! after the release. This extra time is the keep time.
+//! Checks S2 for vendor calls that got no response. The vendor may still be working on such a call, so its
+//! slot stays taken after the release. This extra time is the keep time.
 //!
-//! The keep time is the limit's `unanswered_hold`, if that is set. Otherwise it lasts at least a third of the call's age, and
-//! until the fastest successful call would have ended, unless the slot expires first. While two attempts of a call hold
-//! slots, a retry gets no slot. [`reuse`](super::reuse) checks that the slot is freed in time.
+//! The keep time is the limit's `unanswered_hold`, if that is set. Otherwise it lasts at least a third of the
+//! call's age, and until the fastest successful call would have ended, unless the slot expires first. While
+//! two attempts of a call hold slots, a retry gets no slot. [`reuse`](super::reuse) checks that the slot is
+//! freed in time.
 //!
 //! `docs/reference/guarantees.md` defines S2: no more slots are held than exist.
 
@@ -21,7 +22,8 @@ use super::{
 };
 use crate::history::History;
 
-/// After this many served calls of its endpoint, a keep time is at most twice as long as the slowest served call of any endpoint.
+/// After this many served calls of its endpoint, a keep time is at most twice as long as the slowest served
+/// call of any endpoint.
 const SERVED_CALLS_MIN: usize = 8;
 
 /// The time for which an unanswered call keeps its slot.
@@ -32,7 +34,8 @@ pub(super) struct KeptSlot {
     released_at: LogPosition,
     /// The earliest end of the keep time.
     earliest_end: ClusterTime,
-    /// The latest end of the keep time. It is valid only until the vendor refuses a call, which may lengthen keep times.
+    /// The latest end of the keep time. It is valid only until the vendor refuses a call, which may lengthen
+    /// keep times.
     pub latest_end: ClusterTime,
 }
 
@@ -95,7 +98,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Returns the calls that had two attempts without a response. Their retries may wait although a slot is free.
+/// Returns the calls that had two attempts without a response. Their retries may wait although a slot is
+/// free.
 pub(super) fn calls_unanswered_twice(history: &History) -> BTreeSet<CallId> {
     let mut once = BTreeSet::new();
     let mut twice = BTreeSet::new();
@@ -165,7 +169,8 @@ struct ServedCall<'a> {
     duration: Nanos,
 }
 
-/// A call between its grant and its release. The methods bound its keep time, if it is released as unanswered at `now`.
+/// A call between its grant and its release. The methods bound its keep time, if it is released as unanswered
+/// at `now`.
 struct OpenCall<'a> {
     endpoint: Option<&'a Label>,
     granted_at: ClusterTime,
@@ -206,7 +211,8 @@ mod tests {
     use super::{super::history_builder::*, *};
     use crate::fleet::Account;
 
-    /// A call is served in a second, and then attempts of call 7 lose their connections after 100 ms. The first begins at 2 s.
+    /// A call is served in a second, and then attempts of call 7 lose their connections after 100 ms. The
+    /// first begins at 2 s.
     fn with_unanswered_attempts(attempts: u64) -> HistoryBuilder {
         let mut run = HistoryBuilder::new(resource_with_slots(3));
         run.history.account = Some((resource_name(), Account::LearnedHold));

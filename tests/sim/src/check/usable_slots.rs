@@ -1,8 +1,10 @@
-//! Checks the log entries before [`LogVersion::CONTROLLER_RESTRICTS`], where the limiter itself lowers a concurrency
-//! limit if the vendor refuses calls. Lowering it takes at least three refusals. The new limit must be at least the smallest
-//! number of other calls that were in flight at a refusal, because the vendor had accepted those calls.
+//! Checks the log entries before [`LogVersion::CONTROLLER_RESTRICTS`], where the limiter itself lowers a
+//! concurrency limit if the vendor refuses calls. Lowering it takes at least three refusals. The new limit
+//! must be at least the smallest number of other calls that were in flight at a refusal, because the vendor
+//! had accepted those calls.
 //!
-//! This is part of guarantee S13 in `docs/reference/guarantees.md`: a vendor's feedback restricts calls only with evidence.
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`: a vendor's feedback restricts calls only
+//! with evidence.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +75,8 @@ impl SlotChecker {
         self.fewest_accepted = self.fewest_accepted.min(others.count() as u64);
     }
 
-    /// If the grant shows a different number of slots than is defined, the refusals so far must justify that number.
+    /// If the grant shows a different number of slots than is defined, the refusals so far must justify that
+    /// number.
     fn check_grant(&self, grant: &Grant, step: &Step, verdict: &mut Verdict) {
         let Some(usable) = grant.usage.first().map(|limit| limit.amount) else { return };
         if usable == self.defined_slots {

@@ -1,7 +1,7 @@
 //! Checks S1 (no limit is exceeded) at the simulated vendor itself.
 //!
-//! Calls that arrive within their dispatch tolerance never exceed the vendor's limit, even if the definition changes. Calls
-//! that a latency spike delays are outside the guarantee.
+//! Calls that arrive within their dispatch tolerance never exceed the vendor's limit, even if the definition
+//! changes. Calls that a latency spike delays are outside the guarantee.
 //!
 //! `docs/reference/guarantees.md` defines S1.
 

@@ -1,4 +1,5 @@
-//! Workers whose calls of one operation differ a hundredfold in length, and run on at the vendor when the worker is gone.
+//! Workers whose calls of one operation differ a hundredfold in length, and run on at the vendor when the
+//! worker is gone.
 
 use std::{mem, ops::Range};
 
@@ -7,8 +8,9 @@ use tollgate_limiter::{CallOutcome, Command, Nanos, PermitId, Release};
 use super::{Actions, Client, PendingCommand, Purpose, Task};
 use crate::history::RunningCall;
 
-/// The seconds of a run in which long calls begin. The limiter can learn from the early ones, which are the longest, but
-/// not every run has them. Then it sees only short calls for a while. During each of the late ones, the worker has a fault.
+/// The seconds of a run in which long calls begin. The limiter can learn from the early ones, which are the
+/// longest, but not every run has them. Then it sees only short calls for a while. During each of the late
+/// ones, the worker has a fault.
 const EARLY: Range<u64> = 3..10;
 const LATE: Range<u64> = 36..48;
 const LONG_CALLS_PER_MILLE: u64 = 30;

@@ -1,8 +1,9 @@
 //! Simulated clients, which misbehave as their [`ClientBehaviour`] specifies.
 //!
 //! A client is deterministic. It depends only on the replies, its own random stream and the time that is
-//! passed in. [`Client::wake`] runs the tasks that are due, and returns the messages for the simulation to send. Replies and
-//! timeouts schedule further tasks: after a grant, for example, a renewal, a vendor call or a release.
+//! passed in. [`Client::wake`] runs the tasks that are due, and returns the messages for the simulation to
+//! send. Replies and timeouts schedule further tasks: after a grant, for example, a renewal, a vendor call or
+//! a release.
 //!
 //! Some clients are workers of the [`fleet`](crate::fleet).
 
@@ -40,7 +41,8 @@ const CANCEL_WITHIN: Nanos = Nanos::from_millis(60);
 /// The interval between bursts in which all participating clients send requests at once.
 const BURST_INTERVAL_MS: u64 = 3_000;
 
-/// A worker sends a call with slots at most this long after its grant, so that the call ends within its lease.
+/// A worker sends a call with slots at most this long after its grant, so that the call ends within its
+/// lease.
 const SEND_WITHIN: Nanos = Nanos::from_millis(100);
 
 /// The maximum number of attempts for one command.
@@ -323,7 +325,8 @@ impl Client {
         let pause_ms_min = if self.job.is_some() { self.behaviour.request_interval_ms } else { 1 };
         let pause = self.random.between(pause_ms_min, 2 * self.behaviour.request_interval_ms);
         self.schedule(context.now + Nanos::from_millis(pause), Task::Request);
-        // `is_quiet` is the simulation's order to stop. Silence is a fault of this worker, which also stops its heartbeats.
+        // `is_quiet` is the simulation's order to stop. Silence is a fault of this worker, which also stops
+        // its heartbeats.
         let is_silent = self.process.as_ref().is_some_and(|process| context.now < process.silent_until);
         if !context.is_quiet && !is_silent {
             let pending = self.draw_request(context);

@@ -1,7 +1,7 @@
 //! How a simulated client handles replies and timeouts.
 //!
-//! To release a permit with a vendor's response, a client first sends a *rules query*, which asks how to interpret that response.
-//! `coverage.hit` counts the situations that the run has reached.
+//! To release a permit with a vendor's response, a client first sends a *rules query*, which asks how to
+//! interpret that response. `coverage.hit` counts the situations that the run has reached.
 
 use tollgate_limiter::*;
 use tollgate_replica::call::{ReplicaError, Reply};
@@ -18,7 +18,8 @@ const FIRST_RETRY: u32 = 2;
 const RETRY_AFTER_FAILURE_PER_MILLE: u64 = 800;
 
 impl Client {
-    /// Handles the reply to the attempt that `attempt_id` identifies: a query for feedback rules, a heartbeat or a command.
+    /// Handles the reply to the attempt that `attempt_id` identifies: a query for feedback rules, a heartbeat
+    /// or a command.
     pub fn on_reply(
         &mut self,
         context: ClientContext,
@@ -132,8 +133,8 @@ impl Client {
         }
     }
 
-    /// Stores a granted permit, and schedules its use: a vendor call for a worker that has a vendor, or else a later
-    /// release.
+    /// Stores a granted permit, and schedules its use: a vendor call for a worker that has a vendor, or else
+    /// a later release.
     fn use_grant(
         &mut self,
         now: Nanos,

@@ -1,6 +1,7 @@
 //! Workers with a session. They send heartbeats, and at random times they stop the heartbeats, freeze or die.
 //!
-//! A session identifies one run of a worker's process. `Client::process` is `None` for a client without a session.
+//! A session identifies one run of a worker's process. `Client::process` is `None` for a client without a
+//! session.
 
 use tollgate_limiter::{Nanos, SessionId};
 use tollgate_replica::{
@@ -66,10 +67,11 @@ impl Client {
         self.start_session(at);
     }
 
-    /// The id of the next request. The checkers read the session from it. `None` if the client has no session.
+    /// The id of the next request. The checkers read the session from it. `None` if the client has no
+    /// session.
     ///
-    /// A few ids begin with `plain-`. Their permits are not tied to one vendor call, and keep their slots if the worker
-    /// falls silent.
+    /// A few ids begin with `plain-`. Their permits are not tied to one vendor call, and keep their slots if
+    /// the worker falls silent.
     pub(super) fn draw_request_id_in_session(&mut self) -> Option<String> {
         let session = self.process.as_ref()?.session.clone();
         let kind = if self.chance_per_mille(20) { "plain-" } else { "" };
@@ -106,7 +108,8 @@ impl Client {
 
     /// Stops the worker's heartbeats for a while, freezes the worker, or kills it.
     pub(super) fn inject_worker_fault(&mut self, now: Nanos, actions: &mut Actions, coverage: &mut Coverage) {
-        // A worker with long calls stays away for long enough to lose their slots, but often returns before they end.
+        // A worker with long calls stays away for long enough to lose their slots, but often returns before
+        // they end.
         let (shortest_ms, longest_ms) = if self.mixes_calls() { (5_000, 9_000) } else { (1_000, 12_000) };
         let until = now + Nanos::from_millis(self.random.between(shortest_ms, longest_ms));
         if self.mixes_calls() && self.chance_per_mille(250) {

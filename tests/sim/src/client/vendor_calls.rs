@@ -1,8 +1,9 @@
 //! How a worker uses a permit: it calls the vendor before the deadline, and reports the response with the
 //! release or after it.
 //!
-//! A `VendorAttempt` is one try of a call to the vendor, whereas an `AttemptId` identifies a request to the cluster. A retry
-//! waits in `retries`, moves to `requested` when the worker asks for its permit, and to `attempts` when it is sent.
+//! A `VendorAttempt` is one try of a call to the vendor, whereas an `AttemptId` identifies a request to the
+//! cluster. A retry waits in `retries`, moves to `requested` when the worker asks for its permit, and to
+//! `attempts` when it is sent.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,8 +43,8 @@ pub(super) struct VendorCalls {
     retries: VecDeque<VendorAttempt>,
     /// The retries for which the worker has requested a permit.
     requested: BTreeMap<CallId, VendorAttempt>,
-    /// Retries whose permit requests were rejected because the cluster's log version does not support call ids. They use the
-    /// next permits that are requested without a call id.
+    /// Retries whose permit requests were rejected because the cluster's log version does not support call
+    /// ids. They use the next permits that are requested without a call id.
     without_call_id: VecDeque<VendorAttempt>,
 }
 
@@ -65,7 +66,8 @@ impl VendorCalls {
         }
     }
 
-    /// Ends the attempt of a permit, and queues a retry if the vendor did not serve the call. Returns the call's id.
+    /// Ends the attempt of a permit, and queues a retry if the vendor did not serve the call. Returns the
+    /// call's id.
     fn end_attempt(&mut self, permit: PermitId, response: VendorResponse) -> Option<CallId> {
         let ended = self.attempts.remove(&permit)?;
         if !response.is_served {
@@ -175,7 +177,8 @@ impl Client {
 
     /// Starts to report the vendor's response through a random node, usually as part of the release.
     ///
-    /// It first asks that node for the feedback rules. `release_with_response` continues when the reply arrives.
+    /// It first asks that node for the feedback rules. `release_with_response` continues when the reply
+    /// arrives.
     pub(super) fn report_response(
         &mut self,
         permit: PermitId,

@@ -113,7 +113,8 @@ impl Simulation {
 
     /// Adds a member that has no machine, and removes it after `duration_ms`.
     pub(super) fn add_phantom_member(&mut self, duration_ms: u64) {
-        // Ids from `FIRST_PHANTOM_ID` on have no machine. Adding the time in milliseconds makes the id unique.
+        // Ids from `FIRST_PHANTOM_ID` on have no machine. Adding the time in milliseconds makes the id
+        // unique.
         let id = FIRST_PHANTOM_ID + self.now.0 / 1_000_000;
         self.submit_task(OperatorTask::AddMember(member(id)));
         self.submit_task_after_ms(duration_ms, OperatorTask::RemoveMember(id));

@@ -38,7 +38,8 @@ impl Simulation {
         self.submit_task_after_ms(duration_ms, define(usual));
     }
 
-    /// Prepares an edit or a resume of the fleet's resource. Either lifts the restrictions that throttled calls have caused.
+    /// Prepares an edit or a resume of the fleet's resource. Either lifts the restrictions that throttled
+    /// calls have caused.
     pub(super) fn prepare_restriction_lift(&mut self, by_edit: bool) {
         let Some((number, fleet)) = self.scenario.fleet_with_resource_number() else { return };
         let resource = workload::resource_name(number);

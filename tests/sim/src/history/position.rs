@@ -16,8 +16,8 @@ pub struct NodePosition {
     pub digest: u64,
 }
 
-/// The interval from the start of a planned change of leader until a leader serves again. No queued request is granted
-/// during it.
+/// The interval from the start of a planned change of leader until a leader serves again. No queued request
+/// is granted during it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderlessInterval {
     /// When the handover was requested.

@@ -1,5 +1,6 @@
-//! Simulates clusters whose nodes choose their own ids. A machine with an empty disk runs the real discovery protocol,
-//! [`Newcomer`], and becomes a [`Node`](crate::node::Node) when it has its id. No operator changes the members.
+//! Simulates clusters whose nodes choose their own ids. A machine with an empty disk runs the real discovery
+//! protocol, [`Newcomer`], and becomes a [`Node`](crate::node::Node) when it has its id. No operator changes
+//! the members.
 //!
 //! The founders are the machines that form the cluster: hosts 1 to `scenario.voters`.
 //!
@@ -31,7 +32,8 @@ type Host = u64;
 /// The simulated network routes by node id. A machine without an id uses this offset plus its host number.
 const NETWORK_ID_OFFSET: NodeId = 2_000_000;
 
-/// The discovery rounds that a new node waits before founding a cluster. Kept low to leave time for the rest of the run.
+/// The discovery rounds that a new node waits before founding a cluster. Kept low to leave time for the rest
+/// of the run.
 const ROUNDS_TO_LISTEN: u32 = 1;
 
 /// All machines of a cluster whose nodes start without ids.
@@ -107,7 +109,8 @@ impl Simulation {
         self.schedule_discovery_event(self.after_ms(delay_ms), DiscoveryEvent::Start(host));
     }
 
-    /// Creates the discovery state of a machine, with the founders as its peers. The id 0 means that it has no id yet.
+    /// Creates the discovery state of a machine, with the founders as its peers. The id 0 means that it has
+    /// no id yet.
     fn newcomer(&self, host: Host, incarnation: Incarnation) -> Newcomer {
         let own_member = Member {
             id: 0,
@@ -120,7 +123,8 @@ impl Simulation {
         Newcomer::new(own_member, &peers, only_joins, ROUNDS_TO_LISTEN)
     }
 
-    /// Turns an empty machine into a node. Fails the run if it founds a second cluster, or if its id is already taken.
+    /// Turns an empty machine into a node. Fails the run if it founds a second cluster, or if its id is
+    /// already taken.
     fn start_with_id(&mut self, host: Host, Admission { id, founders }: Admission) {
         let Some(EmptyMachine { incarnation, .. }) = self.newcomers.empty_machines.remove(&host) else {
             return;
@@ -145,7 +149,8 @@ impl Simulation {
         self.maybe_schedule_wipe(host);
     }
 
-    /// Adds the node of a machine that has received its id. A founder's disk begins with the list of `founders`.
+    /// Adds the node of a machine that has received its id. A founder's disk begins with the list of
+    /// `founders`.
     fn add_admitted_node(&mut self, id: NodeId, incarnation: Incarnation, founders: Option<Members>) {
         let mut disk = Disk::new();
         if let Some(founders) = founders

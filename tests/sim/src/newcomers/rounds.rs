@@ -3,8 +3,9 @@
 //! In a round, such a machine (a newcomer) sends a question to each peer. From the answers, it either gets
 //! its id or decides to ask again.
 //!
-//! A `Probe` asks whether the peer belongs to a cluster, a `Join` also asks to be admitted, and a `Confirm` checks that the peer
-//! is still empty just before a cluster is founded. A `Host` numbers a machine, and unlike a node id survives a disk wipe.
+//! A `Probe` asks whether the peer belongs to a cluster, a `Join` also asks to be admitted, and a `Confirm`
+//! checks that the peer is still empty just before a cluster is founded. A `Host` numbers a machine, and
+//! unlike a node id survives a disk wipe.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +93,8 @@ impl Simulation {
         self.begin_round(host, None);
     }
 
-    /// Stores the first answer to a question of the current round. The timeout, which is always scheduled, is an answer too.
+    /// Stores the first answer to a question of the current round. The timeout, which is always scheduled, is
+    /// an answer too.
     fn receive_discovery_answer(&mut self, exchange: Exchange, answer: Result<DiscoveryResponse, String>) {
         let Some(discovery) = self.discovery(exchange.caller) else { return };
         if discovery.round == Some(exchange.round)
@@ -104,7 +106,8 @@ impl Simulation {
         }
     }
 
-    /// Handles a node's message to the member `to`. If a newcomer now has that member's address, it learns that a cluster exists.
+    /// Handles a node's message to the member `to`. If a newcomer now has that member's address, it learns
+    /// that a cluster exists.
     pub(crate) fn notify_newcomer_at_address(&mut self, from: NodeId, to: NodeId) {
         let Some(running) = self.running(from) else { return };
         let members = running.replica.machine().members().clone();
@@ -126,8 +129,8 @@ impl Simulation {
         }
     }
 
-    /// Sends the next round of questions. Sends nothing if `previous_round` is no longer the machine's current round, as after a
-    /// restart.
+    /// Sends the next round of questions. Sends nothing if `previous_round` is no longer the machine's
+    /// current round, as after a restart.
     fn begin_round(&mut self, caller: Host, previous_round: Option<u64>) {
         self.newcomers.rounds += 1;
         let round = self.newcomers.rounds;
@@ -150,7 +153,8 @@ impl Simulation {
         self.end_round_if_answered(caller);
     }
 
-    /// Sends a question or an answer. While faults are active, 5 % get an extra delay, during which a disk may be wiped.
+    /// Sends a question or an answer. While faults are active, 5 % get an extra delay, during which a disk
+    /// may be wiped.
     fn send_discovery_message(&mut self, from: Host, to: Host, event: DiscoveryEvent) {
         let [from, to] = [from, to].map(|host| self.newcomers.network_id(host));
         let delay_ms =
@@ -179,7 +183,8 @@ impl Simulation {
         let answer = answer.or_else(|| self.foreign_node_answer(&exchange.address));
         match question {
             DiscoveryRequest::Join(newcomer) => self.admit_if_reachable(id, exchange.caller, newcomer),
-            // The caller is about to found a cluster with this machine, which is a critical moment to lose a disk.
+            // The caller is about to found a cluster with this machine, which is a critical moment to lose a
+            // disk.
             DiscoveryRequest::Confirm => self.maybe_schedule_wipe(host),
             DiscoveryRequest::Probe => {}
         }
@@ -190,7 +195,8 @@ impl Simulation {
         );
     }
 
-    /// Lets node `id` admit the newcomer, after calling back to check that this machine is still at its address.
+    /// Lets node `id` admit the newcomer, after calling back to check that this machine is still at its
+    /// address.
     fn admit_if_reachable(&mut self, id: NodeId, caller: Host, newcomer: &Member) {
         let is_reached = !self.network.is_cut(self.now, id, self.newcomers.network_id(caller));
         let probed =
@@ -208,7 +214,8 @@ impl Simulation {
         self.schedule_discovery_event(self.after_ms(downtime_ms), DiscoveryEvent::Start(host));
     }
 
-    /// Ends the round once every question has an answer or has timed out. The machine then takes its id, asks again, or crashes.
+    /// Ends the round once every question has an answer or has timed out. The machine then takes its id, asks
+    /// again, or crashes.
     fn end_round_if_answered(&mut self, host: Host) {
         let Some(discovery) = self.discovery(host) else { return };
         let Some(round) = discovery.round else { return };

@@ -40,7 +40,8 @@ impl Simulation {
             return;
         }
         if self.can_survive_data_loss() {
-            // All members are healthy, so the cluster can afford to lose a disk, and earlier wipes no longer count.
+            // All members are healthy, so the cluster can afford to lose a disk, and earlier wipes no longer
+            // count.
             self.newcomers.wipeable_hosts.clear();
         } else if self.could_another_wipeable_host_cost_quorum() {
             // Wipe the host only if it is wipeable already.
@@ -58,8 +59,8 @@ impl Simulation {
         self.newcomers.wipeable_hosts.len() as u64 >= largest_minority
     }
 
-    /// Wipes all founders but the last, and crashes that one for `downtime_ms`. The quorum is then lost, so no permit may
-    /// be granted, and the wiped machines must not found a new cluster.
+    /// Wipes all founders but the last, and crashes that one for `downtime_ms`. The quorum is then lost, so
+    /// no permit may be granted, and the wiped machines must not found a new cluster.
     pub(crate) fn wipe_majority(&mut self, downtime_ms: u64) {
         let last_founder = self.scenario.voters;
         let Some(&survivor) = self.newcomers.node_id_by_host.get(&last_founder) else { return };
@@ -76,8 +77,8 @@ impl Simulation {
         self.crash_node(survivor, downtime_ms);
     }
 
-    /// Sometimes schedules a wipe, if the host is wipeable. Called at the critical moments: when a machine has just been
-    /// confirmed as a founder, or has taken an id.
+    /// Sometimes schedules a wipe, if the host is wipeable. Called at the critical moments: when a machine
+    /// has just been confirmed as a founder, or has taken an id.
     pub(super) fn maybe_schedule_wipe(&mut self, host: Host) {
         if self.newcomers.wipeable_hosts.contains(&host) && self.fault_chance_per_mille(400) {
             let delay_ms_max = *self.newcomers.random.pick(&[5, 100, 400, 1_500]);

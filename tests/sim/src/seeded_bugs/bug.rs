@@ -11,11 +11,12 @@ pub struct SeededBug {
     pub name: &'static str,
     /// A description of the bug.
     pub description: &'static str,
-    /// At least one of these guarantees or checkers must fail. Other failures do not count.
-    /// `check/mod.rs` lists the guarantees, such as `S1`, and the checkers of the history. `failure.rs` lists the
+    /// At least one of these guarantees or checkers must fail. Other failures do not count. `check/mod.rs`
+    /// lists the guarantees, such as `S1`, and the checkers of the history. `failure.rs` lists the
     /// simulator's own checks, such as `membership`.
     pub checks: &'static [&'static str],
-    /// The seed that last caught the bug. If it no longer does, `just seeded-bugs` prints the seed to record here.
+    /// The seed that last caught the bug. If it no longer does, `just seeded-bugs` prints the seed to record
+    /// here.
     pub seed: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Seeded bugs in replication, storage, cluster time and membership.
 //!
-//! With a bug switched on, the run of `seed` must fail one of `checks`. A bug is listed twice if two checks must each catch it.
-//! Codes such as `S8` and `L5` name guarantees in `docs/reference/guarantees.md`.
+//! With a bug switched on, the run of `seed` must fail one of `checks`. A bug is listed twice if two checks
+//! must each catch it. Codes such as `S8` and `L5` name guarantees in `docs/reference/guarantees.md`.
 
 use super::bug::SeededBug;
 

@@ -1,6 +1,7 @@
 //! Seeded bugs in the handling of vendors' responses, and of calls that get no response.
 //!
-//! With a bug switched on, the run of `seed` must fail one of `checks`. A bug is listed twice if two checks must each find it.
+//! With a bug switched on, the run of `seed` must fail one of `checks`. A bug is listed twice if two checks
+//! must each find it.
 //!
 //! Here, a *cluster* is several refusals close together, and the *pace* is the rate of grants.
 

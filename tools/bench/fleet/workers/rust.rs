@@ -1,4 +1,5 @@
-//! The worker of the mode `rust`, which calls through `PermitMiddleware`. `modes.py` describes what a worker does.
+//! The worker of the mode `rust`, which calls through `PermitMiddleware`. `modes.py` describes what a worker
+//! does.
 
 use std::{env, error::Error, time::Duration};
 
@@ -55,8 +56,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Calls random items, or always `broken_page`, until the worker ends. Prints the duration and the work of each item call
-/// that was not cancelled.
+/// Calls random items, or always `broken_page`, until the worker ends. Prints the duration and the work of
+/// each item call that was not cancelled.
 async fn caller(
     job: &Job,
     http: &ClientWithMiddleware,

@@ -83,7 +83,8 @@ struct ApolloAccount {
     /// Copied for each endpoint at its first call.
     unused_windows: Windows,
     endpoints: BTreeMap<String, Windows>,
-    /// The percentage of the documented limits that is enforced, also for endpoints that have not been called yet.
+    /// The percentage of the documented limits that is enforced, also for endpoints that have not been called
+    /// yet.
     tightening: Tightening,
 }
 

@@ -1,4 +1,5 @@
-//! Salesloft: limits the total cost of the calls in any minute. High page numbers, such as `?page=151`, cost more.
+//! Salesloft: limits the total cost of the calls in any minute. High page numbers, such as `?page=151`, cost
+//! more.
 
 use std::time::Duration;
 

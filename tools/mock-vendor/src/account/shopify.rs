@@ -1,4 +1,5 @@
-//! Shopify's REST API: each call goes into a bucket that leaks evenly, and a call that does not fit is refused.
+//! Shopify's REST API: each call goes into a bucket that leaks evenly, and a call that does not fit is
+//! refused.
 
 use std::time::Duration;
 

@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::{Amount, Capacity};
 
-/// At most an amount in any interval of a length, both ends included. Exact: it remembers every call of the last period.
+/// At most an amount in any interval of a length, both ends included. Exact: it remembers every call of the
+/// last period.
 #[derive(Clone, Debug)]
 pub struct RollingWindow {
     pub amount: Amount,

@@ -1,8 +1,9 @@
-//! The task behind a permit stream. It sends requests, passes responses to their callers, and reconnects to another node when the
-//! stream breaks.
+//! The task behind a permit stream. It sends requests, passes responses to their callers, and reconnects to
+//! another node when the stream breaks.
 //!
-//! A request arrives as a `StreamEvent`, and stays in `undecided` until it is answered, fails or is cancelled. Its id is also in
-//! `to_send` whenever a try is due: at first, after a backoff, and after a reconnect.
+//! A request arrives as a `StreamEvent`, and stays in `undecided` until it is answered, fails or is
+//! cancelled. Its id is also in `to_send` whenever a try is due: at first, after a backoff, and after a
+//! reconnect.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,11 +38,12 @@ use crate::{
     },
 };
 
-/// The API's maximum number of permit requests in one stream message. The same maximum applies to cancellations.
+/// The API's maximum number of permit requests in one stream message. The same maximum applies to
+/// cancellations.
 const MESSAGE_CALLS_MAX: usize = 1_000;
 
-/// No more permit requests are added to a stream message once it has this many bytes. This keeps it far below the API's limit of
-/// 1 MiB.
+/// No more permit requests are added to a stream message once it has this many bytes. This keeps it far below
+/// the API's limit of 1 MiB.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 /// An event for the stream's task, other than a response from the server.
@@ -50,17 +52,21 @@ pub(super) enum StreamEvent {
     Acquire(u64, Box<OpenStreamCall>),
     /// The permit request with this id has waited out its backoff, so it can be resent.
     Retry(u64),
-    /// The caller has stopped waiting for the permit request with this id. Closing the client waits for this event.
+    /// The caller has stopped waiting for the permit request with this id. Closing the client waits for this
+    /// event.
     Cancel(u64, JobGuard),
 }
 
-/// The state of a stream's task: the permit requests that await a decision, and the requests and cancellations to send.
+/// The state of a stream's task: the permit requests that await a decision, and the requests and
+/// cancellations to send.
 pub(super) struct StreamTask {
     client: Client,
     inbox: mpsc::UnboundedReceiver<StreamEvent>,
-    /// Sends to `inbox` when a request's backoff is over. It is weak, so that it does not keep the task alive.
+    /// Sends to `inbox` when a request's backoff is over. It is weak, so that it does not keep the task
+    /// alive.
     retry_sender: mpsc::WeakUnboundedSender<StreamEvent>,
-    /// The permit requests that await a decision, by id. Ids increase in the order in which the requests were made.
+    /// The permit requests that await a decision, by id. Ids increase in the order in which the requests were
+    /// made.
     undecided: BTreeMap<u64, OpenStreamCall>,
     /// The ids of the requests in `undecided` that are ready to be sent, and [`PING_ID`] if a ping is due.
     to_send: BTreeSet<u64>,
@@ -122,8 +128,8 @@ impl StreamTask {
         }
     }
 
-    /// Exchanges messages with one node until the stream breaks. Returns `Ok` when all handles to the stream are dropped. Sets
-    /// `has_answered` when the node sends a message, so that the caller resets its backoff.
+    /// Exchanges messages with one node until the stream breaks. Returns `Ok` when all handles to the stream
+    /// are dropped. Sets `has_answered` when the node sends a message, so that the caller resets its backoff.
     async fn exchange_messages(&mut self, node: &Node, has_answered: &mut bool) -> Result<(), Status> {
         let (message_sender, outgoing) = mpsc::channel(1);
         let mut service = PermitServiceClient::new(node.link(TrafficClass::Queued));
@@ -145,7 +151,8 @@ impl StreamTask {
         let mut leader_watch = Some(opening);
         let mut pings = PingTimer::start();
         loop {
-            // Watch for a replaced leader only while requests await a decision. One `LeaderWatch` covers all of them.
+            // Watch for a replaced leader only while requests await a decision. One `LeaderWatch` covers all
+            // of them.
             if self.undecided.is_empty() {
                 leader_watch = None;
             } else if leader_watch.is_none() {
@@ -182,7 +189,8 @@ impl StreamTask {
         }
     }
 
-    /// Handles the event `first` and all events that are queued behind it, so that their permit requests share one message.
+    /// Handles the event `first` and all events that are queued behind it, so that their permit requests
+    /// share one message.
     fn handle_queued_events(&mut self, first: StreamEvent) {
         self.handle_event(first);
         while let Ok(event) = self.inbox.try_recv() {
@@ -197,7 +205,8 @@ impl StreamTask {
                 self.to_send.insert(id);
             }
             StreamEvent::Retry(id) => {
-                // If the stream reconnected during this request's backoff, the request has already been resent.
+                // If the stream reconnected during this request's backoff, the request has already been
+                // resent.
                 if self.undecided.get(&id).is_some_and(|call| !call.is_sent) {
                     self.to_send.insert(id);
                 }
@@ -213,8 +222,8 @@ impl StreamTask {
         if call.is_sent {
             self.to_cancel.push(id);
         }
-        // Find and release any permit that a try was granted. Skip this if the caller chose the request id, because that
-        // caller may repeat the request and use the permit.
+        // Find and release any permit that a try was granted. Skip this if the caller chose the request id,
+        // because that caller may repeat the request and use the permit.
         let may_be_granted = call.is_sent || call.earlier_try_may_be_granted;
         if has_generated_id(id) && may_be_granted {
             give_back::refund_if_granted(&self.client, &call.acquire.request, call.tries);
@@ -241,8 +250,8 @@ impl StreamTask {
         v1::StreamPermitsRequest { calls, cancelled }
     }
 
-    /// Passes the node's response to the caller that waits for it, or schedules a retry. Fails if the stream must move to another
-    /// node, for example because this node knows no leader.
+    /// Passes the node's response to the caller that waits for it, or schedules a retry. Fails if the stream
+    /// must move to another node, for example because this node knows no leader.
     fn handle_answer(&mut self, answer: v1::StreamAnswer) -> Result<(), Status> {
         let Some(call) = self.undecided.remove(&answer.id) else {
             self.release_cancelled(answer);
@@ -261,8 +270,8 @@ impl StreamTask {
         }
     }
 
-    /// Retries a request after a backoff, unless its error is permanent or its deadline would pass. Returns an error if the node
-    /// knows no leader, so that the stream moves to another node.
+    /// Retries a request after a backoff, unless its error is permanent or its deadline would pass. Returns
+    /// an error if the node knows no leader, so that the stream moves to another node.
     fn retry_or_fail(
         &mut self,
         id: u64,
@@ -304,8 +313,8 @@ impl StreamTask {
         });
     }
 
-    /// Handles a broken stream, whose requests in flight may have been granted. Each request is queued to be resent, or fails if
-    /// the error is permanent or the retry would miss its deadline.
+    /// Handles a broken stream, whose requests in flight may have been granted. Each request is queued to be
+    /// resent, or fails if the error is permanent or the retry would miss its deadline.
     fn handle_disconnect(&mut self, try_error: &TryError, pause: Duration) {
         // A cancellation refers to a request on the broken stream, so the next stream does not need it.
         self.to_cancel.clear();
@@ -323,7 +332,8 @@ impl StreamTask {
         }
     }
 
-    /// Whether `call` gives up by `retry_at`. It does so at its deadline, or earlier if no node has ever responded to this client.
+    /// Whether `call` gives up by `retry_at`. It does so at its deadline, or earlier if no node has ever
+    /// responded to this client.
     fn is_too_late_to_retry(&self, call: &OpenStreamCall, retry_at: Instant) -> bool {
         retry_at >= self.client.nodes().outage_tracker.give_up_at(call.requested_at, call.ends_at)
     }
@@ -333,8 +343,8 @@ impl StreamTask {
         use v1::acquire_permit_response::Decision;
         if let Some(Answer::Acquired(message)) = answer.answer
             && let Some(Decision::Granted(granted)) = message.decision
-            // Release the permit only if the client generated the request id. A caller that chose the id may have repeated the
-            // request, and may be using this permit.
+            // Release the permit only if the client generated the request id. A caller that chose the id may
+            // have repeated the request, and may be using this permit.
             && has_generated_id(answer.id)
         {
             self.client.release(granted.permit_id).outcome(Outcome::NotSent).detach();

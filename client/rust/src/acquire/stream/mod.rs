@@ -1,7 +1,8 @@
 //! Multiplexes many permit requests over one gRPC stream.
 //!
-//! A [`PermitStream`] is a handle to a `StreamTask`, which owns the gRPC stream. `decide` passes each request to that task and waits
-//! for the reply. If the caller stops waiting first, `CancelOnDrop` withdraws the request.
+//! A [`PermitStream`] is a handle to a `StreamTask`, which owns the gRPC stream. `decide` passes each request
+//! to that task and waits for the reply. If the caller stops waiting first, `CancelOnDrop` withdraws the
+//! request.
 
 mod conversation;
 mod open_call;
@@ -34,11 +35,12 @@ use crate::{
     transport::retry_budget::RetryBudget,
 };
 
-/// Requests many permits over one gRPC stream, which is far cheaper for client and server than one call per permit. Use it in
-/// workers with thousands of waiting requests. It is cheap to clone, and all clones share the stream. The stream opens on first
-/// use, and reopens at another node if it breaks.
+/// Requests many permits over one gRPC stream, which is far cheaper for client and server than one call per
+/// permit. Use it in workers with thousands of waiting requests. It is cheap to clone, and all clones share
+/// the stream. The stream opens on first use, and reopens at another node if it breaks.
 ///
-/// A stream needs HTTP/2 from end to end. Where only HTTP/1.1 reaches the nodes, its requests fail with [`Error::Invalid`].
+/// A stream needs HTTP/2 from end to end. Where only HTTP/1.1 reaches the nodes, its requests fail with
+/// [`Error::Invalid`].
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -66,8 +68,8 @@ pub struct PermitStream {
     next_sequence: Arc<AtomicU64>,
 }
 
-/// A panic cannot leave the stream in an inconsistent state: its mutex guards only a channel sender, which is replaced in a
-/// single assignment.
+/// A panic cannot leave the stream in an inconsistent state: its mutex guards only a channel sender, which is
+/// replaced in a single assignment.
 impl UnwindSafe for PermitStream {}
 impl RefUnwindSafe for PermitStream {}
 
@@ -100,8 +102,9 @@ impl PermitStream {
         }
     }
 
-    /// Requests a permit over the stream. Dropping the future removes the request from the queue. A permit that is already in
-    /// transit is then released unused, unless you set the request id: in that case, repeating the request gets that permit.
+    /// Requests a permit over the stream. Dropping the future removes the request from the queue. A permit
+    /// that is already in transit is then released unused, unless you set the request id: in that case,
+    /// repeating the request gets that permit.
     ///
     /// # Errors
     /// The same errors as awaiting the request directly.
@@ -109,8 +112,8 @@ impl PermitStream {
         obtain::obtain_permit(request, self.clone()).await
     }
 
-    /// Like [`acquire`](PermitStream::acquire), for a request with a [coalesce key](Acquire::coalesce), which may get another
-    /// request's result.
+    /// Like [`acquire`](PermitStream::acquire), for a request with a [coalesce key](Acquire::coalesce), which
+    /// may get another request's result.
     ///
     /// # Errors
     /// The same errors as awaiting the request directly.

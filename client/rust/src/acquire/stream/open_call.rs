@@ -14,7 +14,8 @@ use crate::{
     transport::{retry_budget::BACKOFF, try_error::TryError},
 };
 
-/// How much shorter the server's timeout is than the client's, so that the server's response arrives before the client gives up.
+/// How much shorter the server's timeout is than the client's, so that the server's response arrives before
+/// the client gives up.
 const SERVER_TIMEOUT_MARGIN: Duration = Duration::from_millis(100);
 
 /// A permit request that the cluster has not decided yet.
@@ -56,8 +57,8 @@ impl OpenStreamCall {
         }
     }
 
-    /// Counts a new try, marks the request as sent, and returns the message to send. The timeout that the message gives the
-    /// server ends slightly before the caller's deadline.
+    /// Counts a new try, marks the request as sent, and returns the message to send. The timeout that the
+    /// message gives the server ends slightly before the caller's deadline.
     pub(super) fn next_try(&mut self, id: u64) -> v1::StreamCall {
         self.tries += 1;
         self.is_sent = true;
@@ -82,15 +83,17 @@ impl OpenStreamCall {
     }
 }
 
-/// Builds the number that matches the `n`-th permit request on a stream to its response. This is not the request id. The number
-/// increases with `n`, and its lowest bit stores `has_generated_id`: whether the client, not the user, generated the request id.
-/// The flag travels in the number because it is needed for a response that arrives after its request was cancelled and forgotten.
+/// Builds the number that matches the `n`-th permit request on a stream to its response. This is not the
+/// request id. The number increases with `n`, and its lowest bit stores `has_generated_id`: whether the
+/// client, not the user, generated the request id. The flag travels in the number because it is needed for a
+/// response that arrives after its request was cancelled and forgotten.
 pub(super) fn stream_call_id(n: u64, has_generated_id: bool) -> u64 {
     (n << 1) | u64::from(has_generated_id)
 }
 
-/// Reads the flag in the lowest bit of a request's number on the stream: whether the client, not the user, generated its request
-/// id. If so, no other caller knows that id, so no other caller can hold the request's permit.
+/// Reads the flag in the lowest bit of a request's number on the stream: whether the client, not the user,
+/// generated its request id. If so, no other caller knows that id, so no other caller can hold the request's
+/// permit.
 pub(super) fn has_generated_id(number: u64) -> bool {
     number & 1 == 1
 }

@@ -1,5 +1,5 @@
-//! Tests which error the retry loop returns after its last try. Time is virtual. Only the refused connection is real, because only
-//! the transport can create that error.
+//! Tests which error the retry loop returns after its last try. Time is virtual. Only the refused connection
+//! is real, because only the transport can create that error.
 
 use std::collections::HashMap;
 
@@ -52,7 +52,8 @@ async fn final_error_with(repeat: Repeat, deadline_ms: u64, error_of_try: impl F
     }
 }
 
-/// Deadlines in milliseconds. They end the retry loop after different numbers of tries, so that the last error varies.
+/// Deadlines in milliseconds. They end the retry loop after different numbers of tries, so that the last
+/// error varies.
 const DEADLINES_MS: [u64; 6] = [45, 60, 100, 150, 200, 5_000];
 
 #[tokio::test]
@@ -105,7 +106,8 @@ async fn a_request_rejected_by_a_full_queue_is_retried_until_its_deadline() {
 
     let start = Instant::now();
     let error = final_error(10_000, |_| queue_full_error()).await;
-    // Each pause lasts 1 to 1.5 s, and the loop gives up only when the next pause would pass the deadline of 10 s.
+    // Each pause lasts 1 to 1.5 s, and the loop gives up only when the next pause would pass the deadline of
+    // 10 s.
     assert!(start.elapsed() > Duration::from_secs(7), "it gave up after {:?}", start.elapsed());
     let second = Duration::from_secs(1);
     assert!(matches!(error, Error::QueueFull { retry_after, .. } if retry_after == second), "{error:?}");

@@ -1,5 +1,5 @@
-//! Translates unary gRPC calls to the [Connect protocol](https://connectrpc.com/docs/protocol), and translates their responses
-//! back.
+//! Translates unary gRPC calls to the [Connect protocol](https://connectrpc.com/docs/protocol), and
+//! translates their responses back.
 
 use std::future::ready;
 
@@ -75,9 +75,11 @@ pub(crate) fn is_from_node(response: &Response<Bytes>) -> bool {
     is_protobuf_success(response) || parse_error(response).is_some()
 }
 
-/// Whether this status from a network proxy or load balancer means a temporary failure. The request may have reached the node.
+/// Whether this status from a network proxy or load balancer means a temporary failure. The request may have
+/// reached the node.
 pub(crate) fn is_transient(status: StatusCode) -> bool {
-    // 499 is a closed request in nginx. The gaps, 501 (Not Implemented) and 505 (HTTP Version Not Supported), are permanent.
+    // 499 is a closed request in nginx. The gaps, 501 (Not Implemented) and 505 (HTTP Version Not Supported),
+    // are permanent.
     matches!(status.as_u16(), 408 | 429 | 499 | 500 | 502..=504 | 506..)
 }
 
@@ -132,7 +134,8 @@ fn timeout_millis(timeout: &HeaderValue) -> Option<u64> {
         "u" => Some(number.div_ceil(1_000)),
         "m" => Some(number),
         "S" => number.checked_mul(1_000),
-        // tonic never uses minutes or hours here: it picks the finest unit that fits, and no deadline exceeds an hour.
+        // tonic never uses minutes or hours here: it picks the finest unit that fits, and no deadline exceeds
+        // an hour.
         _ => None,
     }
 }

@@ -27,8 +27,8 @@ use tonic::codegen::{BoxFuture, Service, StdError};
 
 use crate::transport::{security::Security, timeouts::CONNECT_TIMEOUT};
 
-/// The timeout for connecting, including the proxy tunnel and the TLS handshake. It is shorter than the timeout of a try, so the
-/// caller learns that nothing was sent.
+/// The timeout for connecting, including the proxy tunnel and the TLS handshake. It is shorter than the
+/// timeout of a try, so the caller learns that nothing was sent.
 const READY_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone)]
@@ -59,8 +59,8 @@ impl Connector {
         self.proxies.as_ref()?.intercept(node)
     }
 
-    /// The credentials for the network proxy, to add as a header to each request. `None` for a TLS node: its requests pass
-    /// through the proxy encrypted, so the header would reach the node instead of the proxy.
+    /// The credentials for the network proxy, to add as a header to each request. `None` for a TLS node: its
+    /// requests pass through the proxy encrypted, so the header would reach the node instead of the proxy.
     pub(super) fn credentials_in_requests(&self, node: &Uri) -> Option<HeaderValue> {
         if is_encrypted(node) {
             return None;

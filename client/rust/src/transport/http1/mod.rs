@@ -1,4 +1,5 @@
-//! Calls over HTTP/1.1, for networks that block HTTP/2. Nodes serve the Connect protocol at the same paths as gRPC.
+//! Calls over HTTP/1.1, for networks that block HTTP/2. Nodes serve the Connect protocol at the same paths as
+//! gRPC.
 
 mod connect;
 pub(crate) mod connection_limiter;
@@ -24,15 +25,15 @@ use crate::{
     transport::{security::Security, traffic_class::TrafficClass},
 };
 
-/// How long an idle connection is kept. Load balancers close idle connections after 50 s or more, and a request that races with
-/// the close is lost.
+/// How long an idle connection is kept. Load balancers close idle connections after 50 s or more, and a
+/// request that races with the close is lost.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The maximum size of a response, which matches tonic's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// A client's connections over HTTP/1.1, either all direct or all through a network proxy. The [`connection_limiter`] module
-/// bounds their number.
+/// A client's connections over HTTP/1.1, either all direct or all through a network proxy. The
+/// [`connection_limiter`] module bounds their number.
 pub(crate) struct Http1 {
     connector: Connector,
     /// The connections for permit requests.
@@ -88,7 +89,8 @@ impl Http1 {
             request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
         }
         let pool = if traffic_class == TrafficClass::Control { &self.control } else { &self.acquire };
-        // Dropping this handle aborts the request's task and closes its connection, which cancels the call at the node.
+        // Dropping this handle aborts the request's task and closes its connection, which cancels the call at
+        // the node.
         let exchange = AbortOnDropHandle::new(pool.runtime.spawn(exchange(pool.client.clone(), request)));
         exchange.await.map_err(|_| Status::unavailable("the runtime of the connection has ended"))?
     }

@@ -52,7 +52,8 @@ async fn the_proxy_password_is_not_sent_to_the_node_through_a_tls_tunnel() {
     let serving = async {
         let (mut socket, _) = proxy.accept().await.unwrap();
         let seen_by_proxy = respond(&mut socket, "HTTP/1.1 200 OK\r\n\r\n").await;
-        // Play the node at the other end of the tunnel. The socket is returned, so that it stays open until the call has ended.
+        // Play the node at the other end of the tunnel. The socket is returned, so that it stays open until
+        // the call has ended.
         let mut socket = TlsAcceptor::from(Arc::new(tls)).accept(socket).await.unwrap();
         (seen_by_proxy, respond(&mut socket, RESPONSE).await, socket)
     };

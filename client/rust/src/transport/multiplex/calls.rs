@@ -1,10 +1,10 @@
 //! The calls of one stream: packs them into messages, and passes each answer to its caller.
 //!
-//! A "call" here is a permit request or a release that goes to a node, not a vendor call. Concurrent calls share one gRPC stream
-//! to save CPU. A call that the stream cannot take is sent as a unary gRPC call.
+//! A "call" here is a permit request or a release that goes to a node, not a vendor call. Concurrent calls
+//! share one gRPC stream to save CPU. A call that the stream cannot take is sent as a unary gRPC call.
 //!
-//! [`Calls::add`] queues a call, [`Calls::keep_sending`] packs the queued calls into messages, and [`Calls::deliver`] resolves each
-//! caller's [`StreamedCall`].
+//! [`Calls::add`] queues a call, [`Calls::keep_sending`] packs the queued calls into messages, and
+//! [`Calls::deliver`] resolves each caller's [`StreamedCall`].
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -39,13 +39,14 @@ use crate::{
 /// The most open calls on a stream. A node accepts 10,000, so further calls are sent individually.
 const OPEN_CALLS_MAX: usize = 8_000;
 
-/// The most calls or cancellations in one message, and the size at which a message takes no more calls. A larger call is sent
-/// individually, because a message over the node's limit of 1 MiB would fail the whole stream.
+/// The most calls or cancellations in one message, and the size at which a message takes no more calls. A
+/// larger call is sent individually, because a message over the node's limit of 1 MiB would fail the whole
+/// stream.
 const MESSAGE_CALLS_MAX: usize = 1_000;
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
-/// A message with this many calls is sent at once, if the connection has taken the previous one. The cluster then decides the start of
-/// a burst while this thread prepares the rest.
+/// A message with this many calls is sent at once, if the connection has taken the previous one. The cluster
+/// then decides the start of a burst while this thread prepares the rest.
 const FLUSH_AT_CALLS: usize = 128;
 
 /// A message waits at most this long for further calls.
@@ -62,7 +63,8 @@ pub(super) struct Calls {
     /// The client's access token at the time when the stream was opened.
     pub(super) token: Option<String>,
     table: Mutex<CallTable>,
-    /// Passes messages to the connection. Send only while `table` is locked, so that no cancellation overtakes its call.
+    /// Passes messages to the connection. Send only while `table` is locked, so that no cancellation
+    /// overtakes its call.
     outbox: mpsc::Sender<v1::StreamPermitsRequest>,
     /// Notified when there is something to send.
     has_unsent: Notify,
@@ -78,7 +80,8 @@ struct CallTable {
     cancelled: Vec<u64>,
     /// The reply channels of all calls that await an answer, sent or not, by id.
     open: HashMap<u64, oneshot::Sender<CallResult>>,
-    /// The leader's address, if the node has sent it. It is attached to the next answer, so that the client switches nodes.
+    /// The leader's address, if the node has sent it. It is attached to the next answer, so that the client
+    /// switches nodes.
     leader: Option<String>,
     has_ended: bool,
 }
@@ -90,8 +93,9 @@ impl Calls {
         (Arc::new(calls), messages)
     }
 
-    /// Moves the call out of `call`, queues it, and returns the future of its answer. If the call is too large, or the stream has
-    /// ended or is full, returns `None` and leaves `call` in place, so that it can be sent individually.
+    /// Moves the call out of `call`, queues it, and returns the future of its answer. If the call is too
+    /// large, or the stream has ended or is full, returns `None` and leaves `call` in place, so that it can
+    /// be sent individually.
     pub(super) fn add(self: &Arc<Calls>, call: &mut Option<Call>, timeout: Duration) -> Option<StreamedCall> {
         let mut table = self.table.lock();
         if table.has_ended
@@ -126,8 +130,8 @@ impl Calls {
         self.has_unsent.notify_one();
     }
 
-    /// Sends calls and cancellations as they come. Never returns, even if the connection takes no more messages: returning
-    /// would end the stream, on which answers may still arrive.
+    /// Sends calls and cancellations as they come. Never returns, even if the connection takes no more
+    /// messages: returning would end the stream, on which answers may still arrive.
     pub(super) async fn keep_sending(&self) {
         loop {
             while self.table.lock().is_all_sent() {
@@ -139,8 +143,9 @@ impl Calls {
         }
     }
 
-    /// Delays the next message for as long as other threads and tasks keep adding calls, up to `LINGER_MAX`. Otherwise the first
-    /// call of a burst would be sent alone, and would cost a whole message and a Raft log entry.
+    /// Delays the next message for as long as other threads and tasks keep adding calls, up to `LINGER_MAX`.
+    /// Otherwise the first call of a burst would be sent alone, and would cost a whole message and a Raft log
+    /// entry.
     async fn wait_for_more_calls(&self) {
         let until = Instant::now() + LINGER_MAX;
         let mut gathered = 0;
@@ -157,8 +162,8 @@ impl Calls {
         }
     }
 
-    /// Passes each answer to its caller. The answer to a cancelled call is dropped. If it held a permit, `give_back.rs` recovers
-    /// that permit by resending the request with the same id.
+    /// Passes each answer to its caller. The answer to a cancelled call is dropped. If it held a permit,
+    /// `give_back.rs` recovers that permit by resending the request with the same id.
     pub(super) fn deliver(&self, message: v1::StreamPermitsResponse) {
         let mut table = self.table.lock();
         if !message.leader.is_empty() {
@@ -197,8 +202,9 @@ impl Calls {
         *self.table.lock() = CallTable { has_ended: true, ..CallTable::default() };
     }
 
-    /// Fails all calls with the error that kept the stream from opening, which may show that nothing was sent. Does nothing for a
-    /// permanent error, because unary calls may still work. `end` then fails the calls, and they are retried individually.
+    /// Fails all calls with the error that kept the stream from opening, which may show that nothing was
+    /// sent. Does nothing for a permanent error, because unary calls may still work. `end` then fails the
+    /// calls, and they are retried individually.
     pub(super) fn fail_unless_permanent(&self, status: &Status) {
         if matches!(TryError::new(None, status.clone()).verdict(), RetryVerdict::Final) {
             return;

@@ -1,11 +1,12 @@
-//! Sends concurrent permit requests and releases to a node together, on one `StreamPermits` stream. A message with many calls costs
-//! the client and the node far less than a gRPC call for each.
+//! Sends concurrent permit requests and releases to a node together, on one `StreamPermits` stream. A message
+//! with many calls costs the client and the node far less than a gRPC call for each.
 //!
-//! This module replaces only the gRPC call of one try. Deadlines, retries and failover stay in `attempt.rs`. A try is sent as a
-//! unary call if few tries are in flight, if the first stream is still opening, or if no stream can be opened.
+//! This module replaces only the gRPC call of one try. Deadlines, retries and failover stay in `attempt.rs`.
+//! A try is sent as a unary call if few tries are in flight, if the first stream is still opening, or if no
+//! stream can be opened.
 //!
-//! Each [`TrafficClass`] has its own connection, and so
-//! its own streams. `Calls` tracks the open calls of one stream, and `Messages` is the channel of its outgoing messages.
+//! Each [`TrafficClass`] has its own connection, and so its own streams. `Calls` tracks the open calls of one
+//! stream, and `Messages` is the channel of its outgoing messages.
 
 mod calls;
 
@@ -34,8 +35,8 @@ use super::{
 /// A stream is opened once this many unary calls are in flight.
 const CONCURRENT_MIN: usize = 4;
 
-/// How long a stream accepts new calls. The unary calls between two streams refresh the leader's address. Short streams are also
-/// less likely to exceed a network proxy's limit on the size of one request.
+/// How long a stream accepts new calls. The unary calls between two streams refresh the leader's address.
+/// Short streams are also less likely to exceed a network proxy's limit on the size of one request.
 const STREAM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The interval of the check that closes an idle stream.
@@ -44,9 +45,9 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a broken stream is replaced.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
-/// The multiplexers of one node: one for each tokio runtime and traffic class. Each stream runs on the runtime of
-/// its callers. So the connection's thread is woken once per message instead of once per call, and runtimes never wait for each
-/// other.
+/// The multiplexers of one node: one for each tokio runtime and traffic class. Each stream runs on the
+/// runtime of its callers. So the connection's thread is woken once per message instead of once per call, and
+/// runtimes never wait for each other.
 #[derive(Default)]
 pub(super) struct Multiplexers(Mutex<Vec<RuntimeMultiplexers>>);
 
@@ -85,8 +86,8 @@ struct State {
     current: Option<Arc<Calls>>,
     /// No stream is opened before this time.
     no_stream_before: Option<Instant>,
-    /// Whether the last stream has opened and not broken. The next one then takes calls while it opens, so that a burst after a
-    /// pause is not sent individually.
+    /// Whether the last stream has opened and not broken. The next one then takes calls while it opens, so
+    /// that a burst after a pause is not sent individually.
     last_stream_worked: bool,
 }
 
@@ -105,17 +106,19 @@ impl State {
     }
 }
 
-/// The state of a stream's task. Dropping it ends the stream, and open calls then fail with an unknown outcome.
+/// The state of a stream's task. Dropping it ends the stream, and open calls then fail with an unknown
+/// outcome.
 struct Stream {
     multiplexer: Arc<Multiplexer>,
     calls: Arc<Calls>,
 }
 
 impl Multiplexer {
-    /// Sends `call` on the stream if one is open, and otherwise with the function `send_unary`. Dropping the future cancels the
-    /// call.
+    /// Sends `call` on the stream if one is open, and otherwise with the function `send_unary`. Dropping the
+    /// future cancels the call.
     ///
-    /// The future is small, because every future around it reserves room for it. It holds neither the call nor a gRPC call's state.
+    /// The future is small, because every future around it reserves room for it. It holds neither the call
+    /// nor a gRPC call's state.
     pub(super) fn send<F, S>(
         self: &Arc<Multiplexer>,
         connections: &Arc<Connections>,
@@ -162,14 +165,16 @@ impl Multiplexer {
         // Set the backoff in advance, in case the network blocks streams. A stream that opens clears it.
         state.no_stream_before = Some(now + STREAM_LIFETIME);
         let (calls, messages) = Calls::new(now, connections.token());
-        // If the last stream worked, use the new one before it has opened. `record_opened` sets the flag again.
+        // If the last stream worked, use the new one before it has opened. `record_opened` sets the flag
+        // again.
         if state.last_stream_worked {
             state.last_stream_worked = false;
             state.current = Some(calls.clone());
         }
 
         let stream = Stream { multiplexer: self.clone(), calls };
-        // Unlock before spawning. A runtime that has shut down drops the stream at once, and `Stream::drop` takes this lock.
+        // Unlock before spawning. A runtime that has shut down drops the stream at once, and `Stream::drop`
+        // takes this lock.
         let current = state.current.clone();
         drop(state);
         tokio::spawn(stream.run(connections.clone(), traffic_class, messages));

@@ -73,7 +73,8 @@ pub struct NodeState {
     pub term: u64,
     /// How often the node was asked for its leader.
     pub get_leader_count: usize,
-    /// Queue all requests that may wait, until `resume_all` is called. `queue_length` counts the queued requests.
+    /// Queue all requests that may wait, until `resume_all` is called. `queue_length` counts the queued
+    /// requests.
     pub queues_requests: bool,
     /// Wakes the queued requests of each resource.
     resume_signals: BTreeMap<String, Arc<Notify>>,
@@ -99,7 +100,8 @@ pub struct NodeState {
 }
 
 impl FakeNode {
-    /// Starts a node that grants every request a permit without a slot. The permits have the ids `permit-1`, `permit-2` and so on.
+    /// Starts a node that grants every request a permit without a slot. The permits have the ids `permit-1`,
+    /// `permit-2` and so on.
     pub async fn start() -> FakeNode {
         FakeNode::with_max_concurrent_rpcs(None).await
     }
@@ -148,7 +150,8 @@ impl FakeNode {
         I: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     {
         let services = Services(Arc::new(Mutex::new(NodeState::default())));
-        // The window and the bound on reset streams are large, so that tests can send and cancel thousands of requests.
+        // The window and the bound on reset streams are large, so that tests can send and cancel thousands of
+        // requests.
         let serving = Server::builder()
             .initial_connection_window_size(8 << 20)
             .http2_max_pending_accept_reset_streams(Some(10_000))
@@ -191,7 +194,8 @@ impl FakeNode {
         self.state().on_acquire = Box::new(handler);
     }
 
-    /// Makes the node grant every request a permit that holds a slot. The permits have the ids `permit-1`, `permit-2` and so on.
+    /// Makes the node grant every request a permit that holds a slot. The permits have the ids `permit-1`,
+    /// `permit-2` and so on.
     pub fn grant_slots_with_lease(&self, lease: Duration) {
         self.on_acquire(move |_, request_number| {
             granted(permit_with_slot(&format!("permit-{request_number}"), lease))

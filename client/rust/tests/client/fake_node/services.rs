@@ -1,4 +1,5 @@
-//! The gRPC services of a fake node. They record requests in its `NodeState` (see `mod.rs`), and answer with its handlers.
+//! The gRPC services of a fake node. They record requests in its `NodeState` (see `mod.rs`), and answer with
+//! its handlers.
 
 use super::*;
 
@@ -15,7 +16,8 @@ impl PermitService for Services {
             request.metadata().get("tollgate-long-poll-ms").map(|ms| ms.to_str().unwrap().parse().unwrap());
         let port = request.remote_addr().map(|address| address.port());
         let request = request.into_inner();
-        // Queue the request if `queues_requests` is set and the request may wait. The test notifies `resume_signal` to resume it.
+        // Queue the request if `queues_requests` is set and the request may wait. The test notifies
+        // `resume_signal` to resume it.
         let resume_signal = {
             let mut state = self.0.lock();
             let is_resumed = state.resumed_resources.contains(&request.resource.as_str());
@@ -160,7 +162,8 @@ async fn send_answer(stream: &mpsc::Sender<StreamMessage>, id: u64, answer: stre
 }
 
 impl Services {
-    /// Answers the permit requests and releases on one stream. Queued requests stay in `queued` until the client cancels them.
+    /// Answers the permit requests and releases on one stream. Queued requests stay in `queued` until the
+    /// client cancels them.
     async fn serve_stream(
         self,
         mut calls: Streaming<StreamPermitsRequest>,

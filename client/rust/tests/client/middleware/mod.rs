@@ -150,7 +150,8 @@ async fn an_error_body_is_reported_and_stays_readable() {
 async fn a_success_body_is_reported_only_if_configured() {
     let node = FakeNode::in_memory().await;
 
-    // Recognise a rate limit by the response body, as a real node does for Shopify's refusals with status 200.
+    // Recognise a rate limit by the response body, as a real node does for Shopify's refusals with
+    // status 200.
     node.on_release(|release, _| {
         let limited =
             release.feedback.as_ref().is_some_and(|feedback| feedback.body == THROTTLED_BODY.as_bytes());
@@ -310,7 +311,8 @@ async fn equal_requests_have_the_same_call_id() {
 async fn a_post_is_retried_if_the_cluster_marks_its_route_as_idempotent() {
     let node = FakeNode::in_memory().await;
 
-    // Status 200 shows a retry. A header that overrides the method prevents it, because the cluster has judged a POST.
+    // Status 200 shows a retry. A header that overrides the method prevents it, because the cluster has
+    // judged a POST.
     for (idempotent, overrides_method, status) in
         [(Some(true), false, 200), (Some(true), true, 504), (None, false, 504)]
     {
@@ -355,8 +357,8 @@ async fn the_middleware_returns_429_for_a_denied_first_attempt_but_not_for_a_den
 async fn a_post_is_not_retried_if_it_gets_429_after_a_redirect() {
     let node = FakeNode::in_memory().await;
 
-    // The fake response always comes from `URL`, so a request to another URL looks redirected, and may already have been
-    // executed.
+    // The fake response always comes from `URL`, so a request to another URL looks redirected, and may
+    // already have been executed.
     for (url, status) in [
         ("http://vendor.example/orders?page=2", 429),
         ("http://vendor.example/contacts", 429),

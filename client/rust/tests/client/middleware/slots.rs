@@ -1,4 +1,5 @@
-//! Tests how long the reqwest middleware keeps a call's concurrency slot while the response body streams. Time is paused.
+//! Tests how long the reqwest middleware keeps a call's concurrency slot while the response body streams.
+//! Time is paused.
 
 use tokio::time::sleep;
 
@@ -117,8 +118,8 @@ async fn a_lease_is_not_renewed_while_its_body_is_not_being_read() {
     let (mut response, chunk_sender) = start_streaming_response(&node).await;
     sleep(Duration::from_secs(5)).await;
 
-    // Fill the client's read-ahead buffer, so that it stops reading. It renews the lease once more, at 20 s, because its last
-    // read is still recent then.
+    // Fill the client's read-ahead buffer, so that it stops reading. It renews the lease once more, at 20 s,
+    // because its last read is still recent then.
     for _ in 0..2 {
         chunk_sender.send(data_frame(vec![0; 1_200_000])).await.unwrap();
     }

@@ -1,5 +1,5 @@
-//! The baseline with which the tests compare Tollgate: one shared limiter at the configured limits, and exponential backoff for
-//! each call. It never adapts its rate to refusals. Times are seconds.
+//! The baseline with which the tests compare Tollgate: one shared limiter at the configured limits, and
+//! exponential backoff for each call. It never adapts its rate to refusals. Times are seconds.
 
 use std::collections::VecDeque;
 
@@ -45,7 +45,8 @@ impl Baseline {
         baseline
     }
 
-    /// The earliest time at which the limits allow another call. It is infinite while all concurrency slots are taken.
+    /// The earliest time at which the limits allow another call. It is infinite while all concurrency slots
+    /// are taken.
     fn next_allowed_at(&self) -> f64 {
         match self.rate {
             _ if self.free_slots == 0 => f64::INFINITY,
@@ -87,7 +88,8 @@ impl Gateway for Baseline {
             .reduce(f64::min)
     }
 
-    /// Frees the try's slot. Returns the backoff before the retry, or `None` if the call has succeeded or has no tries left.
+    /// Frees the try's slot. Returns the backoff before the retry, or `None` if the call has succeeded or has
+    /// no tries left.
     fn finish_try(&mut self, call: Call, response: Response, _now: f64) -> Option<f64> {
         self.free_slots += 1;
         if response.status == 200 || call.tries == TRIES_MAX {

@@ -60,7 +60,8 @@ fn few_of_many_batches_are_refused() {
 
         let results = run(period, &vendor, jobs, 65.0 * period);
 
-        // Only a repeated burst of 503s counts, and a vendor that counts refused calls may refuse the spaced calls too.
+        // Only a repeated burst of 503s counts, and a vendor that counts refused calls may refuse the spaced
+        // calls too.
         let is_clear = vendor.refusal_status == 429 && !vendor.counts_refused;
         assert!(results.refusals_since(0.0) <= if is_clear { 48.0 } else { 210.0 });
         assert!(results.successes_since(0.0) >= 0.99 * 50.0 * 24.0);

@@ -72,7 +72,8 @@ impl Generator {
         unreachable!("the number is below the sum of the weights")
     }
 
-    /// Returns the limits that the user configures, and a vendor that may enforce lower limits or use another algorithm.
+    /// Returns the limits that the user configures, and a vendor that may enforce lower limits or use another
+    /// algorithm.
     fn vendor(&mut self) -> (Vec<Limit>, Vendor) {
         // Choose the period of the rate limit. `None` gives a vendor with only a concurrency limit.
         let period = self.weighted(&[(Some(1.0), 26), (Some(10.0), 15), (Some(60.0), 49), (None, 10)]);
@@ -104,8 +105,8 @@ impl Generator {
             Vendor { refusal_status, sends_retry_after, median_latency, ..Vendor::enforcing(limits[0]) };
         vendor.limits = limits;
         if share == 1.0 && self.rng.f64() < 0.09 {
-            // Add an undocumented limit: twice the rate per second beside a per-minute limit, or else 60% of the rate per minute.
-            // The factor 36 is 60% of 60 s.
+            // Add an undocumented limit: twice the rate per second beside a per-minute limit, or else 60% of
+            // the rate per minute. The factor 36 is 60% of 60 s.
             let rate = vendor.capacity();
             let (amount, period) = if period == Some(60.0) { (2.0 * rate, 1.0) } else { (36.0 * rate, 60.0) };
             vendor.limits.push(Limit::SlidingWindow { amount: amount.ceil() as u32, period });
@@ -191,7 +192,8 @@ impl Generator {
         Request { endpoint: self.weighted(&endpoint_weights[..endpoints]), record: self.rng.u64(..) }
     }
 
-    /// Chooses an incident. Returns `None` if the chosen kind does not apply, such as a broken endpoint when there is only one.
+    /// Chooses an incident. Returns `None` if the chosen kind does not apply, such as a broken endpoint when
+    /// there is only one.
     fn incident(&mut self, vendor: &Vendor, endpoints: usize, is_lone_worker: bool) -> Option<Incident> {
         let start = self.between(0.0, 0.6 * RUN_DURATION);
         // A brief incident lasts from 1 to 20 s.
@@ -201,8 +203,8 @@ impl Generator {
         Some(match self.rng.u32(..120) {
             0..30 => Incident::Outage { status: self.one_of(&[429, 429, 500, 503]), during: brief_period },
             30..50 => {
-                // Avoid 429 with a single worker. It could not tell one refused record from an exhausted limit, and would be
-                // right to wait.
+                // Avoid 429 with a single worker. It could not tell one refused record from an exhausted
+                // limit, and would be right to wait.
                 let status = if is_lone_worker && status == 429 { 500 } else { status };
                 let has_retry_after = status == 429 && self.rng.f64() < 0.3;
                 let retry_after = if has_retry_after { Some(self.one_of(&[1.0, 5.0, 30.0])) } else { None };

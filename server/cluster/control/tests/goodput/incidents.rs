@@ -1,4 +1,5 @@
-//! Tests that an incident at a simulated vendor, such as an outage, does not slow unaffected or later calls. Times are seconds.
+//! Tests that an incident at a simulated vendor, such as an outage, does not slow unaffected or later calls.
+//! Times are seconds.
 
 use crate::{
     baseline::Baseline,
@@ -12,7 +13,8 @@ const SEED: u64 = 1;
 const LIMIT_10_PER_SECOND: Limit = Limit::SlidingWindow { amount: 10, period: 1.0 };
 const LIMIT_600_PER_MINUTE: Limit = Limit::SlidingWindow { amount: 600, period: 60.0 };
 
-/// Runs the jobs for `duration` seconds, at a vendor that enforces exactly `configured_limit` and has these incidents.
+/// Runs the jobs for `duration` seconds, at a vendor that enforces exactly `configured_limit` and has these
+/// incidents.
 fn run(configured_limit: Limit, incidents: Vec<Incident>, jobs: Vec<Job>, duration: f64) -> RunResults {
     let vendor = Vendor { incidents, ..Vendor::enforcing(configured_limit) };
     let scenario = Scenario::new(configured_limit, vendor, jobs, duration, SEED);

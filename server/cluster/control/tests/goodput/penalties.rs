@@ -1,4 +1,5 @@
-//! Tests that work goes on at a simulated vendor that punishes an excess by refusing all calls for a while. Times are seconds.
+//! Tests that work goes on at a simulated vendor that punishes an excess by refusing all calls for a while.
+//! Times are seconds.
 
 use crate::{
     simulation::{Job, Load, Scenario},
@@ -12,7 +13,8 @@ fn per_second(amount: u32) -> Limit {
     Limit::SlidingWindow { amount, period: 1.0 }
 }
 
-/// The share of the vendor's capacity that eight busy workers use in the second half of a run, with the worst of several seeds.
+/// The share of the vendor's capacity that eight busy workers use in the second half of a run, with the worst
+/// of several seeds.
 fn capacity_used(configured_limit: Limit, vendor: &Vendor) -> f64 {
     let half = RUN_DURATION / 2.0;
     let shares = (0..5).map(|seed| {

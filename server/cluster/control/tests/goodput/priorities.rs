@@ -1,4 +1,5 @@
-//! Tests that a backlog of low priority leaves urgent calls prompt, and still fills the limit. Times are seconds.
+//! Tests that a backlog of low priority leaves urgent calls prompt, and still fills the limit. Times are
+//! seconds.
 
 use tollgate_limiter::Priority;
 
@@ -10,7 +11,8 @@ use crate::{
 
 const LATENCY: f64 = 0.001;
 
-/// Runs an endless backlog beside urgent calls, which come at random times and ask for `urgent_share` of the limit.
+/// Runs an endless backlog beside urgent calls, which come at random times and ask for `urgent_share` of the
+/// limit.
 fn run(limit: Limit, duration: f64, backlog_priority: Priority, urgent_share: f64) -> RunResults {
     let backlog = Job::new(Load { endpoint: 0, calls: 60_000, workers: 6, start: 0.0 }, 0);
     let mut jobs = vec![Job { priority: backlog_priority, ..backlog }];

@@ -1,5 +1,5 @@
-//! Checks that Tollgate rarely gets less work done than a baseline. Each random scenario runs through Tollgate and through *plain
-//! backoff*: a fixed rate limiter with exponential backoff (`baseline.rs`).
+//! Checks that Tollgate rarely gets less work done than a baseline. Each random scenario runs through
+//! Tollgate and through *plain backoff*: a fixed rate limiter with exponential backoff (`baseline.rs`).
 
 use std::ops::Range;
 
@@ -13,12 +13,14 @@ use crate::{
 /// A job's deadline is this many seconds after plain backoff has finished the job.
 const GRACE: f64 = 10.0;
 
-/// A scenario counts as worse if Tollgate completes less than this fraction of the calls that plain backoff completes.
+/// A scenario counts as worse if Tollgate completes less than this fraction of the calls that plain backoff
+/// completes.
 const ACCEPTABLE_RATIO_MIN: f64 = 0.8;
 /// A further shortfall of this many calls is tolerated as chance.
 const NOISE_CALLS: f64 = 5.0;
 
-/// How Tollgate compares with plain backoff in one scenario. A call is in time if it succeeds by its job's deadline.
+/// How Tollgate compares with plain backoff in one scenario. A call is in time if it succeeds by its job's
+/// deadline.
 #[derive(Debug)]
 struct Comparison {
     seed: u64,
@@ -42,7 +44,8 @@ impl Comparison {
         }
     }
 
-    /// Tollgate's successes divided by those of plain backoff. Both count as at least 1, to avoid dividing by zero.
+    /// Tollgate's successes divided by those of plain backoff. Both count as at least 1, to avoid dividing by
+    /// zero.
     fn ratio(&self) -> f64 {
         self.served_in_time.max(1.0) / self.baseline_served_in_time.max(1.0)
     }
@@ -52,7 +55,8 @@ impl Comparison {
     }
 }
 
-/// The deadline of each job. It is infinite if plain backoff did not finish all healthy requests (requests that can succeed).
+/// The deadline of each job. It is infinite if plain backoff did not finish all healthy requests (requests
+/// that can succeed).
 fn job_deadlines(scenario: &Scenario, baseline: &RunResults) -> Vec<f64> {
     let mut deadlines = Vec::new();
     for (job, finished_calls) in scenario.jobs.iter().zip(&baseline.finished_calls_by_job) {

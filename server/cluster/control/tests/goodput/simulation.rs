@@ -187,7 +187,8 @@ impl Scenario {
                 }
             }
 
-            // Jump to the next event or wake-up. Add a microsecond, so that time advances despite rounding errors.
+            // Jump to the next event or wake-up. Add a microsecond, so that time advances despite rounding
+            // errors.
             let next_event = simulation.events.keys().next().map(|(nanos, _)| *nanos as f64 / 1e9);
             let next = next_event.into_iter().chain(gateway.next_wake()).fold(f64::INFINITY, f64::min);
             now = next.max(now) + 1e-6;

@@ -1,5 +1,5 @@
-//! Tests that Tollgate finds a simulated vendor's real limit when it differs from the configured limit. The load comes
-//! from a *fleet* of workers that always have calls to make. Times are seconds.
+//! Tests that Tollgate finds a simulated vendor's real limit when it differs from the configured limit. The
+//! load comes from a *fleet* of workers that always have calls to make. Times are seconds.
 
 use crate::{
     simulation::{Job, Load, Scenario},
@@ -31,8 +31,8 @@ fn busy_fleet(workers: usize, seed: u64) -> Job {
     Job::new(Load { endpoint: 0, calls: 5_000, workers, start: 0.0 }, seed)
 }
 
-/// Runs 16 workers once per seed. `capacity` is the calls per second that the vendor could serve them, and `prepare` adjusts
-/// Tollgate before each run.
+/// Runs 16 workers once per seed. `capacity` is the calls per second that the vendor could serve them, and
+/// `prepare` adjusts Tollgate before each run.
 fn run_fleet_with_capacity(
     configured_limit: Limit,
     vendor: &Vendor,

@@ -1,7 +1,8 @@
-//! Sends calls through Tollgate: the real limiter, queue and controller, behind a model of the proxy's retries.
+//! Sends calls through Tollgate: the real limiter, queue and controller, behind a model of the proxy's
+//! retries.
 //!
-//! `simulation.rs` drives it through the `Gateway` trait. Times are seconds. A *restriction* is a pause or a reduced
-//! limit that the controller decides after failures.
+//! `simulation.rs` drives it through the `Gateway` trait. Times are seconds. A *restriction* is a pause or a
+//! reduced limit that the controller decides after failures.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -104,7 +105,8 @@ impl Tollgate {
         Tollgate::with_resource(scenario, resource(&scenario.configured_limits))
     }
 
-    /// Callers release their permits only after failures, or to free a slot. A circuit breaker needs successes, so there is none.
+    /// Callers release their permits only after failures, or to free a slot. A circuit breaker needs
+    /// successes, so there is none.
     pub fn reporting_only_failures(scenario: &Scenario) -> Tollgate {
         let resource = Resource { circuit_breaker: None, ..resource(&scenario.configured_limits) };
         let has_slots =
@@ -130,7 +132,8 @@ impl Tollgate {
         tollgate
     }
 
-    /// Applies a command as the leader would: updates the limiter and the queue, and proposes the controller's new restrictions.
+    /// Applies a command as the leader would: updates the limiter and the queue, and proposes the
+    /// controller's new restrictions.
     fn apply(&mut self, command: Command, now: f64) -> CommandResult {
         if self.leader_changes_at.take_if(|time| *time <= now).is_some() {
             self.controller = Controller::default();
@@ -182,7 +185,8 @@ impl Tollgate {
 }
 
 impl Gateway for Tollgate {
-    /// Queues the call for a permit, or rejects it at once if the limiter predicts a wait beyond the call's deadline.
+    /// Queues the call for a permit, or rejects it at once if the limiter predicts a wait beyond the call's
+    /// deadline.
     fn enqueue(&mut self, call: Call, now: f64) {
         if call.tries == 0 {
             self.tries_by_worker.insert(call.worker, RetryState::default());
@@ -192,7 +196,8 @@ impl Gateway for Tollgate {
         let call_id = (call.tries > 0).then_some(CallId(call.request.record));
         let acquire = Acquire { endpoint, call_id, priority: call.priority, ..Acquire::new(resource_name()) };
         let max_wait = nanos(call.started_at + CALL_WAIT_MAX - now);
-        // A call that waits for a concurrency slot is never rejected, because a slot may be freed at any time.
+        // A call that waits for a concurrency slot is never rejected, because a slot may be freed at any
+        // time.
         if let Some(Ok(CommandOutcome::Denied(denial))) =
             self.limiter.refusal(queue_time(now).stamp, &acquire)
             && denial.exhausted.iter().all(|limit| !limit.waits_for_slot)
@@ -210,7 +215,8 @@ impl Gateway for Tollgate {
         self.queue.enter(waiter, &self.limiter, queue_time(now)).expect("the queue has room");
     }
 
-    /// Applies the restrictions that are due. Returns the calls that leave the queue, each with whether it got a permit.
+    /// Applies the restrictions that are due. Returns the calls that leave the queue, each with whether it
+    /// got a permit.
     fn take_ready(&mut self, now: f64) -> Vec<(Call, WaitResult)> {
         while self.proposed_restrictions.front().is_some_and(|(time, _)| *time <= now) {
             let (_, restrict) = self.proposed_restrictions.pop_front().expect("a restriction is due");
@@ -263,8 +269,8 @@ impl Gateway for Tollgate {
         let tries = self.tries_by_worker.get_mut(&call.worker).expect("the call was enqueued");
         let backoff_step = if response.status == 429 {
             tries.refused += 1;
-            // Limit the tries of a refused call only if the endpoint has served a later call, which suggests that this call is at
-            // fault.
+            // Limit the tries of a refused call only if the endpoint has served a later call, which suggests
+            // that this call is at fault.
             let is_call_at_fault = last_success_sent_at > *tries.first_refused_at.get_or_insert(now);
             if is_call_at_fault && call.tries >= TRIES_MAX {
                 return None;

@@ -1,5 +1,5 @@
-//! A simulated vendor for the controller's tests. It enforces its limits on arriving calls, and can have incidents such as
-//! outages. It shares no code with the limiter. Times are seconds.
+//! A simulated vendor for the controller's tests. It enforces its limits on arriving calls, and can have
+//! incidents such as outages. It shares no code with the limiter. Times are seconds.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -115,7 +115,8 @@ struct LimitCounter {
 
 /// A number from 0 to 1 that is the same for each try of a record. Each `salt` gives an independent number.
 fn random_for(record: u64, salt: u64) -> f64 {
-    // Multiply by a large odd constant and discard the first number, so that consecutive records give unrelated results.
+    // Multiply by a large odd constant and discard the first number, so that consecutive records give
+    // unrelated results.
     let mut random = fastrand::Rng::with_seed(record.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ salt);
     random.u64(..);
     random.f64()
@@ -206,8 +207,8 @@ impl Vendor {
 }
 
 impl RunningVendor<'_> {
-    /// Answers a request. Checks for an outage, then the limits, and then other faults. A call that passes the limits counts
-    /// against them even if it fails.
+    /// Answers a request. Checks for an outage, then the limits, and then other faults. A call that passes
+    /// the limits counts against them even if it fails.
     pub fn respond(&mut self, request: Request, now: f64) -> Response {
         let vendor = self.vendor;
         self.count_external_calls(now);
@@ -319,7 +320,8 @@ impl LimitCounter {
                 while self.expiry_times.front().is_some_and(|end| *end <= now) {
                     self.expiry_times.pop_front();
                 }
-                // Find the call whose end leaves fewer than `amount` calls. There is none if the limit has room now.
+                // Find the call whose end leaves fewer than `amount` calls. There is none if the limit has
+                // room now.
                 let blocking = self.expiry_times.len().checked_sub(amount as usize);
                 blocking.map_or(0.0, |blocking| self.expiry_times[blocking] - now)
             }

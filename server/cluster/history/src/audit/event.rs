@@ -107,13 +107,15 @@ pub enum ResourceAction {
     /// The state of a key was set.
     #[n(5)]
     SetKeyState(#[n(0)] Label, #[n(1)] KeyState),
-    /// A proxy has connected or removed the tenant (the customer whose vendor account this resource stands for).
+    /// A proxy has connected or removed the tenant (the customer whose vendor account this resource stands
+    /// for).
     #[n(6)]
     ChangeTenant(#[n(0)] TenantChange),
 }
 
 impl Action {
-    /// The action to record if the command succeeds. `None` for commands that are not audited, such as permit requests.
+    /// The action to record if the command succeeds. `None` for commands that are not audited, such as permit
+    /// requests.
     pub fn from_command(command: &Command) -> Option<Action> {
         let (resource, action) = match command {
             Command::CreateResource(resource, _) => (&resource.name, ResourceAction::Create),

@@ -1,7 +1,7 @@
 //! The audit log: who changed a resource, a token or a member, and when.
 //!
-//! The log is bounded. When it is full, the identity with the most events loses its oldest event. So a script that applies thousands
-//! of definitions does not evict the record of an operator's pause.
+//! The log is bounded. When it is full, the identity with the most events loses its oldest event. So a script
+//! that applies thousands of definitions does not evict the record of an operator's pause.
 
 mod detail;
 mod event;
@@ -93,7 +93,8 @@ impl Audit {
     }
 }
 
-/// Removes the oldest event of the longest list. Among lists of equal length, takes the list with the oldest event.
+/// Removes the oldest event of the longest list. Among lists of equal length, takes the list with the oldest
+/// event.
 fn evict_one_event(by_identity: &mut BTreeMap<Identity, VecDeque<Event>>) {
     let longest = by_identity.values_mut().max_by_key(|events| {
         let oldest = events.front().map(|event| event.number);

@@ -1,9 +1,9 @@
-//! The tally: how the recent calls of every resource have ended, by consumer, endpoint and cause. The screens and the alerts
-//! read it to say whether calls fail.
+//! The tally: how the recent calls of every resource have ended, by consumer, endpoint and cause. The screens
+//! and the alerts read it to say whether calls fail.
 //!
-//! A call counts when its permit is granted, because a worker need not report a success. It counts with the result of its last
-//! try: a retry, or a later response for the same permit, takes the place of a failed try. An instance's call also counts under
-//! the name of its template.
+//! A call counts when its permit is granted, because a worker need not report a success. It counts with the
+//! result of its last try: a retry, or a later response for the same permit, takes the place of a failed try.
+//! An instance's call also counts under the name of its template.
 
 mod recent_steps;
 
@@ -20,11 +20,13 @@ use tollgate_limiter::{
 
 use self::recent_steps::{RecentSteps, step_at};
 
-/// The most resources, and the most groups of all resources. Beyond the second bound, a call counts only in its resource's total.
+/// The most resources, and the most groups of all resources. Beyond the second bound, a call counts only in
+/// its resource's total.
 const RESOURCES_MAX: usize = 100_000;
 const GROUPS_MAX: usize = 50_000;
 
-/// Once a resource has this many groups, further endpoints of a consumer share one group, of which there can be as many again.
+/// Once a resource has this many groups, further endpoints of a consumer share one group, of which there can
+/// be as many again.
 const ENDPOINTS_MAX: usize = 48;
 
 /// The most failed tries that can still be replaced. The oldest then counts as a failed call.
@@ -110,7 +112,8 @@ impl Tally {
                 self.withdraw(permit, 0);
             }
         }
-        // A retry names its call in its request, or when it succeeds. A failure with a known id may be an identical call.
+        // A retry names its call in its request, or when it succeeds. A failure with a known id may be an
+        // identical call.
         if change.calls > 0 {
             self.withdraw_earlier_tries(change, 1);
         } else if result.is_some_and(|result| result.error.is_none()) {
@@ -146,7 +149,8 @@ impl Tally {
         RecentCalls { total: tally.total.counts(now), groups: groups.collect() }
     }
 
-    /// The resources, templates and instances that have had a failed call in the last five minutes, with their totals.
+    /// The resources, templates and instances that have had a failed call in the last five minutes, with
+    /// their totals.
     pub fn with_failed_calls(&self, now: ClusterTime) -> impl Iterator<Item = (&ResourceName, CallCounts)> {
         let failing = self.resources.iter().filter(move |(_, tally)| tally.0.total.has_failed_lately(now));
         failing.map(move |(name, tally)| (name, tally.0.total.counts(now)))
@@ -227,7 +231,8 @@ impl ResourceTally {
         self.groups.iter().position(|(group, _)| group.endpoint == *endpoint && group.consumer == *consumer)
     }
 
-    /// The index of the call's group, if there is room for it. `all_groups` counts the groups of all resources.
+    /// The index of the call's group, if there is room for it. `all_groups` counts the groups of all
+    /// resources.
     fn find_or_add_group(
         &mut self,
         change: &CallChange,

@@ -10,14 +10,16 @@ use crate::Period;
 /// The number of steps in five minutes. It also bounds the steps that are stored.
 const STEPS: u64 = 10;
 
-/// Calls that end in a failure are kept for a week of steps, so that their alert stays open although the callers have given up.
+/// Calls that end in a failure are kept for a week of steps, so that their alert stays open although the
+/// callers have given up.
 const STEPS_AFTER_FAILURE: u64 = 7 * 24 * 120;
 
 pub(super) fn step_at(time: ClusterTime) -> u64 {
     Period::Hour.step_at(time)
 }
 
-/// The last [`STEPS`] steps that had a call. They span five minutes for busy callers, and longer for rare ones.
+/// The last [`STEPS`] steps that had a call. They span five minutes for busy callers, and longer for rare
+/// ones.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(super) struct RecentSteps {
     /// Sorted by number.

@@ -1,5 +1,5 @@
-//! Tests that the usage history counts every call in bounded memory. At most 128 resources, and 8 consumers of each, are counted
-//! separately. The rest are summed as "others".
+//! Tests that the usage history counts every call in bounded memory. At most 128 resources, and 8 consumers
+//! of each, are counted separately. The rest are summed as "others".
 
 #![allow(clippy::unwrap_used, reason = "a failed setup should fail the test")]
 

@@ -1,6 +1,7 @@
 //! Tests of the cluster-wide bounds on permits, leases and the memory of counters.
 //!
-//! In tests, the bounds are 1,000 leases, 16 MiB of counters, and 1,000 settleable permits. Permit ids count up from 1.
+//! In tests, the bounds are 1,000 leases, 16 MiB of counters, and 1,000 settleable permits. Permit ids count
+//! up from 1.
 
 mod tokens;
 
@@ -124,7 +125,8 @@ fn new_leases_are_refused_at_the_cluster_wide_maximum() {
     assert_eq!(fleet.limiter.resources, before.resources);
     // Requests that need no lease are still granted.
     assert!(all_granted(&fleet.acquire("c", 1)));
-    // A request falls back to a resource that needs no lease. Alternatives count from 1, as 0 is the request's own resource.
+    // A request falls back to a resource that needs no lease. Alternatives count from 1, as 0 is the
+    // request's own resource.
     let Command::Acquire(mut with_fallback) = acquire("a", "c0") else { unreachable!() };
     let alternative = Alternative {
         resource: ResourceName::new("c").unwrap(),
@@ -150,7 +152,8 @@ fn new_leases_are_refused_at_the_cluster_wide_maximum() {
     assert!(all_granted(&fleet.acquire("a", 1)));
 }
 
-/// A window with the maximum number of sub-buckets. Each counter takes 33,280 bytes, so just over 504 counters fit in memory.
+/// A window with the maximum number of sub-buckets. Each counter takes 33,280 bytes, so just over 504
+/// counters fit in memory.
 fn fine_window() -> LimitKind {
     LimitKind::SlidingWindow(SlidingWindow::new(10, SECOND, 1_000))
 }

@@ -1,8 +1,9 @@
 //! Bounds the total memory that the counters of all resources use.
 //!
-//! A limit may have one counter per API key, consumer or subject. A counter is *idle* if it equals a new counter, so dropping it
-//! loses nothing. Normally a limit drops its idle counters only when it needs new counters. When the total memory, or an access
-//! team's share of it, is exhausted, idle counters are dropped from any resource.
+//! A limit may have one counter per API key, consumer or subject. A counter is *idle* if it equals a new
+//! counter, so dropping it loses nothing. Normally a limit drops its idle counters only when it needs new
+//! counters. When the total memory, or an access team's share of it, is exhausted, idle counters are dropped
+//! from any resource.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +13,16 @@ use crate::{
     state::{CounterMemory, MAX_COUNTER_BYTES, ResourceState},
 };
 
-/// The approximate number of counters that one request may check for idleness, so that it does not stall other requests.
+/// The approximate number of counters that one request may check for idleness, so that it does not stall
+/// other requests.
 const CHECKED_COUNTERS_MAX: usize = 256;
 
-/// The maximum number of resources that one request visits in search of idle counters. Most resources may have none.
+/// The maximum number of resources that one request visits in search of idle counters. Most resources may
+/// have none.
 const VISITED_RESOURCES_MAX: usize = 64;
 
-/// The memory use of all counters, each at its largest possible size. It is derived from the resources, and is not encoded.
+/// The memory use of all counters, each at its largest possible size. It is derived from the resources, and
+/// is not encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CounterBytes {
     all: u64,
@@ -30,15 +34,16 @@ impl CounterBytes {
         self.all
     }
 
-    /// A copy of the total without the per-team amounts, for a copy of the limiter on which grants are only tried out.
+    /// A copy of the total without the per-team amounts, for a copy of the limiter on which grants are only
+    /// tried out.
     pub(super) fn without_teams(&self) -> CounterBytes {
         CounterBytes { all: self.all, by_team: BTreeMap::new() }
     }
 
     /// Updates the totals after the memory use of a resource's counters changed from `before` to `after`.
     ///
-    /// The subtraction must saturate: a simulation of planned work runs on a copy of the limiter whose total omits the resource's
-    /// existing counters.
+    /// The subtraction must saturate: a simulation of planned work runs on a copy of the limiter whose total
+    /// omits the resource's existing counters.
     pub(super) fn change(&mut self, before: CounterMemory, after: CounterMemory) {
         self.all = (self.all + after.bytes).saturating_sub(before.bytes);
         if before == after {
@@ -66,8 +71,8 @@ impl CounterBytes {
         self.all >= MAX_COUNTER_BYTES || team_bytes.is_some_and(|bytes| *bytes >= share)
     }
 
-    /// Whether a resource's new definition must be rejected, because growing its counters from `before` to `after` would exceed
-    /// the memory limit for the counters of all resources.
+    /// Whether a resource's new definition must be rejected, because growing its counters from `before` to
+    /// `after` would exceed the memory limit for the counters of all resources.
     pub(super) fn would_exceed_max(&self, before: CounterMemory, after: CounterMemory) -> bool {
         after.bytes > before.bytes && self.all + after.bytes - before.bytes > MAX_COUNTER_BYTES
     }
@@ -77,8 +82,8 @@ pub(super) const COUNTER_MEMORY_FULL: CommandError =
     CommandError::TooManyCounters { max_bytes: MAX_COUNTER_BYTES };
 
 impl Limiter {
-    /// Checks that there is memory for the new counters that a grant needs, and drops idle counters if there is not. If a shadow
-    /// limit gets no counter, the request is granted without being counted there.
+    /// Checks that there is memory for the new counters that a grant needs, and drops idle counters if there
+    /// is not. If a shadow limit gets no counter, the request is granted without being counted there.
     ///
     /// Each demand is the amount that the request needs from one counter of one limit.
     pub(super) fn admit_counters(
@@ -132,8 +137,8 @@ impl Limiter {
             let Some(name) = next.or_else(|| self.resources.names_after(None).next()).cloned() else {
                 return;
             };
-            // Only counters per key, consumer or subject can be dropped. Check for them first, because `get_mut` copies a
-            // resource that a snapshot shares.
+            // Only counters per key, consumer or subject can be dropped. Check for them first, because
+            // `get_mut` copies a resource that a snapshot shares.
             if self.resources.get(&name).is_some_and(ResourceState::has_scoped_counters)
                 && let Some(state) = self.resources.get_mut(&name)
             {

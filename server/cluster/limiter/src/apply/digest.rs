@@ -1,16 +1,16 @@
 //! The digest with which replicas detect that they have diverged.
 //!
-//! It hashes the values in each result that soon reveal any difference in state: permit ids, slots, remaining amounts and retry
-//! times. It costs a few multiplications per command, and is the same on every machine. It detects faults and bugs, but not
-//! forged results.
+//! It hashes the values in each result that soon reveal any difference in state: permit ids, slots, remaining
+//! amounts and retry times. It costs a few multiplications per command, and is the same on every machine. It
+//! detects faults and bugs, but not forged results.
 
 use crate::model::{
     CommandError, CommandOutcome, CommandResult, Denial, DenialReason, Grant, Pause, Retries, Stamp,
     StoredResource,
 };
 
-/// Mixes `value` into the digest with the finalizer of SplitMix64 (Steele, Lea, Flood, 2014, "Fast splittable pseudorandom number
-/// generators"). Each input bit flips about half of the output bits.
+/// Mixes `value` into the digest with the finalizer of SplitMix64 (Steele, Lea, Flood, 2014, "Fast splittable
+/// pseudorandom number generators"). Each input bit flips about half of the output bits.
 fn fold(digest: u64, value: u64) -> u64 {
     let mut z = digest.rotate_left(5).wrapping_add(value).wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -27,8 +27,8 @@ pub(super) fn fold_stamp(digest: u64, stamp: Stamp) -> u64 {
     fold_all(digest, &[stamp.cluster.0, stamp.wall.0.cast_unsigned()])
 }
 
-/// Mixes in a tag for the kind of result, and then its values. The tags must never change, because nodes of different versions
-/// compare their digests.
+/// Mixes in a tag for the kind of result, and then its values. The tags must never change, because nodes of
+/// different versions compare their digests.
 pub(super) fn fold_answer(digest: u64, answer: &CommandResult) -> u64 {
     match answer {
         Ok(CommandOutcome::Granted(grant)) => fold_grant(fold(digest, 1), grant),
@@ -62,7 +62,8 @@ pub(super) fn fold_answer(digest: u64, answer: &CommandResult) -> u64 {
             // 0 stands for no conflict, so the two kinds of conflict are 1 and 2.
             fold_all(digest, &[14, 1 + u64::from(conflict.is_spent)])
         }
-        // The tags 1 to 15 are taken, so these outcomes share a tag with another. `u64::MAX` tells them apart.
+        // The tags 1 to 15 are taken, so these outcomes share a tag with another. `u64::MAX` tells them
+        // apart.
         Ok(CommandOutcome::Restricted) => fold_all(digest, &[5, u64::MAX]),
         Ok(CommandOutcome::TenantChangeRecorded) => fold_all(digest, &[14, u64::MAX]),
         Ok(CommandOutcome::Marked) => fold_all(digest, &[3, u64::MAX]),
@@ -71,8 +72,8 @@ pub(super) fn fold_answer(digest: u64, answer: &CommandResult) -> u64 {
     }
 }
 
-/// Mixes in whether the retry budget has denied a retry. An allowed retry leaves the digest unchanged, to match older nodes,
-/// which have no retry budget.
+/// Mixes in whether the retry budget has denied a retry. An allowed retry leaves the digest unchanged, to
+/// match older nodes, which have no retry budget.
 fn fold_retries(digest: u64, retries: Retries) -> u64 {
     if retries == Retries::Denied { fold(digest, 1) } else { digest }
 }
@@ -110,8 +111,8 @@ fn fold_denial(digest: u64, denial: &Denial) -> u64 {
     digest
 }
 
-/// Mixes the index of the chosen alternative resource into the digest. Index 0, the request's own resource, is skipped, so that
-/// the digest matches that of older nodes, which do not support alternatives.
+/// Mixes the index of the chosen alternative resource into the digest. Index 0, the request's own resource,
+/// is skipped, so that the digest matches that of older nodes, which do not support alternatives.
 fn fold_alternative(digest: u64, alternative: u32) -> u64 {
     if alternative == 0 { digest } else { fold(digest, u64::from(alternative)) }
 }
@@ -121,8 +122,8 @@ fn fold_stored(digest: u64, stored: &StoredResource) -> u64 {
     if let Some(pause) = &stored.pause {
         digest = fold_pause(digest, pause);
     }
-    // Of the amounts that the vendor reported, hash only those that lowered a limit. Older nodes store no other reported amounts,
-    // and must compute the same digest.
+    // Of the amounts that the vendor reported, hash only those that lowered a limit. Older nodes store no
+    // other reported amounts, and must compute the same digest.
     for limit in &stored.vendor.tightened {
         if limit.amount < limit.defined {
             digest = fold(digest, limit.amount);

@@ -1,7 +1,8 @@
 //! Removes expired leases, permit records, cached results and idle instances at the start of every log entry.
 //!
-//! **Invariant:** no decision depends on the progress of this cleanup. Permits, slots and results are always checked against
-//! their expiry time, whether or not they have been removed. So the cleanup can be bounded per entry, and may lag behind.
+//! **Invariant:** no decision depends on the progress of this cleanup. Permits, slots and results are always
+//! checked against their expiry time, whether or not they have been removed. So the cleanup can be bounded
+//! per entry, and may lag behind.
 
 use super::Limiter;
 use crate::{
@@ -9,14 +10,16 @@ use crate::{
     state::{MAX_SETTLEABLE_IN_ALL, Permit},
 };
 
-/// The maximum number of leases expired per log entry. [`Limiter::next_due`] stays in the past while more are due.
+/// The maximum number of leases expired per log entry. [`Limiter::next_due`] stays in the past while more are
+/// due.
 const ENDED_PER_ENTRY: usize = 4096;
 
 /// The maximum number of permit records removed per log entry, so that a mass expiry does not delay requests.
 const FORGOTTEN_PER_ENTRY: usize = 512;
 
 impl Limiter {
-    /// Does one log entry's portion of the cleanup, and applies pending template changes to a few more instances.
+    /// Does one log entry's portion of the cleanup, and applies pending template changes to a few more
+    /// instances.
     pub(super) fn expire(&mut self) {
         let now = self.now.cluster;
         // End the leases that have run out.
@@ -38,8 +41,9 @@ impl Limiter {
         self.remove_idle_instances();
     }
 
-    /// Bounds the number of stored permits without a lease, both in total and for `team`, by evicting the oldest. Such permits
-    /// are stored only so that a release can correct their cost. Each grant adds at most one.
+    /// Bounds the number of stored permits without a lease, both in total and for `team`, by evicting the
+    /// oldest. Such permits are stored only so that a release can correct their cost. Each grant adds at most
+    /// one.
     pub(super) fn evict_excess_permits(&mut self, team: Option<TokenId>) {
         let share = self.share(team, MAX_SETTLEABLE_IN_ALL as u64);
         while let Some((id, permit)) = team.and_then(|team| self.permits.evict_if_over_quota(team, share)) {
@@ -50,8 +54,8 @@ impl Limiter {
         }
     }
 
-    /// Removes the remaining references to a permit that was taken out of `self.permits`. If identical requests are waiting for
-    /// its call, ends that call without a result.
+    /// Removes the remaining references to a permit that was taken out of `self.permits`. If identical
+    /// requests are waiting for its call, ends that call without a result.
     fn remove_references_to(&mut self, id: PermitId, permit: &Permit) {
         if let Some(state) = self.resources.get_mut(&permit.resource) {
             state.leased.remove(&id);

@@ -1,21 +1,23 @@
 //! Defines `Limiter`, the replicated state machine, and applies the commands of the Raft log to it.
 //!
-//! Each folder is a topic. An acquire request passes through these files, which are in `acquiring/` unless they name a folder:
+//! Each folder is a topic. An acquire request passes through these files, which are in `acquiring/` unless
+//! they name a folder:
 //!
-//! 1. `administration/instances.rs` creates its resource from a template, if necessary. `acquire.rs` checks whether it is a retry
-//!    of a granted request.
+//! 1. `administration/instances.rs` creates its resource from a template, if necessary. `acquire.rs` checks
+//!    whether it is a retry of a granted request.
 //! 2. `results/coalesce.rs` checks whether another request is making the same call.
 //! 3. `alternatives.rs` chooses among several resources.
-//! 4. `request.rs` validates it, and finds the limits that apply to its operation (`operations/`) and the amount for each.
+//! 4. `request.rs` validates it, and finds the limits that apply to its operation (`operations/`) and the
+//!    amount for each.
 //! 5. `evaluate.rs` checks that it fits, or computes when it will. `budgets/` applies the budgets.
 //! 6. `headroom.rs` chooses the key with the most room.
 //! 7. `grant.rs` debits the limits.
 //!
-//! The leader's denial without a log write ([`Limiter::refuse`]) runs the same code up to the debit, so the two can never
-//! disagree. So do the queries of the waiting queue (`waiting/`).
+//! The leader's denial without a log write ([`Limiter::refuse`]) runs the same code up to the debit, so the
+//! two can never disagree. So do the queries of the waiting queue (`waiting/`).
 //!
-//! After the call, `permits/` releases the permit, and `feedback/` applies the vendor's response. `legacy/` only replays the log
-//! entries of older releases.
+//! After the call, `permits/` releases the permit, and `feedback/` applies the vendor's response. `legacy/`
+//! only replays the log entries of older releases.
 
 mod acquiring;
 mod administration;
@@ -65,8 +67,8 @@ use crate::{
     },
 };
 
-/// The limiter's state machine. Cloning is cheap because clones share unchanged memory, so a snapshot can be encoded in the
-/// background while grants continue.
+/// The limiter's state machine. Cloning is cheap because clones share unchanged memory, so a snapshot can be
+/// encoded in the background while grants continue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Limiter {
     /// The timestamp of the last applied log entry.
@@ -78,8 +80,8 @@ pub struct Limiter {
     /// The number of permits ever granted, which is also the last permit id.
     #[n(2)]
     permits_granted: u64,
-    /// The number of resource definitions ever stored, and of other changes of templates. Each definition takes the next number as
-    /// its generation (version number).
+    /// The number of resource definitions ever stored, and of other changes of templates. Each definition
+    /// takes the next number as its generation (version number).
     #[n(3)]
     definitions_stored: u64,
     #[n(4)]
@@ -105,14 +107,16 @@ pub struct Limiter {
     /// The resources that each team has created.
     #[cbor(skip)]
     created: TeamIndex<ResourceName>,
-    /// The names of all resources that were not created from a template, so that they can be listed without a full scan.
+    /// The names of all resources that were not created from a template, so that they can be listed without a
+    /// full scan.
     #[cbor(skip)]
     defined: CowMap<ResourceName, ()>,
     /// The resource at which the last sweep for idle counters stopped.
     #[n(9)]
     swept: Option<ResourceName>,
-    /// The log version. It selects how commands behave where Tollgate versions differ, so that all nodes compute the same
-    /// results. The first log version is omitted from snapshots, because its snapshots had no such field.
+    /// The log version. It selects how commands behave where Tollgate versions differ, so that all nodes
+    /// compute the same results. The first log version is omitted from snapshots, because its snapshots had
+    /// no such field.
     #[cbor(n(10), default, skip_if = "LogVersion::is_first")]
     log_version: LogVersion,
     /// The access tokens. Omitted from the encoding until the first token is created.
@@ -159,7 +163,8 @@ pub struct Totals {
     pub result_bytes: u64,
     /// The memory use of all counters, with each counter at its largest possible size.
     pub counter_bytes: u64,
-    /// How often a circuit breaker has opened to stop calls, including each time that it opened again because a test call failed.
+    /// How often a circuit breaker has opened to stop calls, including each time that it opened again because
+    /// a test call failed.
     pub circuits_opened: u64,
 }
 
@@ -169,8 +174,8 @@ impl Limiter {
         Limiter { log_version, ..Limiter::default() }
     }
 
-    /// The log version. It selects how commands behave where Tollgate versions differ, so that all nodes compute the same
-    /// results.
+    /// The log version. It selects how commands behave where Tollgate versions differ, so that all nodes
+    /// compute the same results.
     pub fn log_version(&self) -> LogVersion {
         self.log_version
     }
@@ -182,8 +187,8 @@ impl Limiter {
             self.last_before_teams = (self.permits_granted > 0).then_some(PermitId(self.permits_granted));
             self.last_token_before_teams = self.tokens.last_created();
         }
-        // Drop the reduced rates and slots that the limiter has inferred itself. From log version 6, the leader's controller
-        // decides them.
+        // Drop the reduced rates and slots that the limiter has inferred itself. From log version 6, the
+        // leader's controller decides them.
         if self.log_version < LogVersion::CONTROLLER_RESTRICTS
             && log_version >= LogVersion::CONTROLLER_RESTRICTS
         {
@@ -205,8 +210,9 @@ impl Limiter {
         }
     }
 
-    /// Applies one log entry: advances time to `stamp`, expires leases, and runs the commands in order. Pushes one result per
-    /// command to `answers`. The same entries in the same order produce the same results, state and digest on every node.
+    /// Applies one log entry: advances time to `stamp`, expires leases, and runs the commands in order.
+    /// Pushes one result per command to `answers`. The same entries in the same order produce the same
+    /// results, state and digest on every node.
     ///
     /// Each entry cleans up a bounded number of expired leases. No decision depends on that cleanup.
     pub fn apply(&mut self, stamp: Stamp, commands: &[Command], answers: &mut Vec<CommandResult>) {
@@ -215,7 +221,8 @@ impl Limiter {
         self.last_entry.clear();
         self.expire();
         for chunk in commands.chunks(READ_AHEAD) {
-            // Prefetch memory for these commands, and for the old permits that their grants may evict. This affects only speed.
+            // Prefetch memory for these commands, and for the old permits that their grants may evict. This
+            // affects only speed.
             self.read_ahead(chunk.iter());
             let evicted = self.permits.evicted_after(chunk.len());
             self.resources.prefetch_for_eviction(evicted.map(|permit| &permit.resource));
@@ -227,19 +234,20 @@ impl Limiter {
         }
     }
 
-    /// Prefetches the memory that the first [`READ_AHEAD`] commands will read, so that their cache misses overlap. It does not
-    /// affect any result.
+    /// Prefetches the memory that the first [`READ_AHEAD`] commands will read, so that their cache misses
+    /// overlap. It does not affect any result.
     pub fn read_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command> + Clone) {
         let next = commands.take(READ_AHEAD);
         self.resources.prefetch(next.clone().filter_map(requested_resource));
         self.request_ids.prefetch(next.filter_map(request_id));
     }
 
-    /// Returns the denial or error for a permit request that would fail. Such a request changes no state, so the leader can
-    /// respond without writing to the Raft log. Returns `None` if the command must go through the log.
+    /// Returns the denial or error for a permit request that would fail. Such a request changes no state, so
+    /// the leader can respond without writing to the Raft log. Returns `None` if the command must go through
+    /// the log.
     ///
-    /// Never call this for a retried request, or before the leader has applied a log entry of its own term. In both cases, an
-    /// entry that is not applied yet could change the answer.
+    /// Never call this for a retried request, or before the leader has applied a log entry of its own term.
+    /// In both cases, an entry that is not applied yet could change the answer.
     pub fn refuse(&self, stamp: Stamp, command: &Command) -> Option<CommandResult> {
         let now = self.now.max(stamp);
         match command {
@@ -252,7 +260,8 @@ impl Limiter {
         }
     }
 
-    /// When a log entry is needed next, even without commands: to expire a lease, or to update or remove instances of templates.
+    /// When a log entry is needed next, even without commands: to expire a lease, or to update or remove
+    /// instances of templates.
     pub fn next_due(&self) -> Option<ClusterTime> {
         self.permits.next_due().into_iter().chain(self.instances_due()).min()
     }
@@ -278,9 +287,9 @@ impl Limiter {
         StoredResource { instances: self.templates.instances_of(&state.effective.name), ..state.stored(now) }
     }
 
-    /// Returns a page of at most `max` resources in name order, and whether more follow. The names sort after `after`, start with
-    /// `prefix`, and match one of the patterns in `within` unless that is empty. Instances of templates are listed only
-    /// `with_instances`.
+    /// Returns a page of at most `max` resources in name order, and whether more follow. The names sort after
+    /// `after`, start with `prefix`, and match one of the patterns in `within` unless that is empty.
+    /// Instances of templates are listed only `with_instances`.
     pub fn resources(
         &self,
         stamp: Stamp,
@@ -309,7 +318,8 @@ impl Limiter {
         self.defined.iter().map(|(name, ())| name).filter(|name| !later.defined.contains_key(name))
     }
 
-    /// Totals for metrics, such as the number of resources, of live permits, and of leases that have ever expired.
+    /// Totals for metrics, such as the number of resources, of live permits, and of leases that have ever
+    /// expired.
     pub fn totals(&self) -> Totals {
         Totals {
             resources: self.resources.len() as u64,
@@ -328,8 +338,8 @@ impl Limiter {
         &self.last_entry.circuit_changes
     }
 
-    /// The limits that need a warning after the last log entry: each counts a dimension, such as LLM tokens, for which several
-    /// calls in a row have stated no amount.
+    /// The limits that need a warning after the last log entry: each counts a dimension, such as LLM tokens,
+    /// for which several calls in a row have stated no amount.
     pub fn uncounted_limits(&self) -> &[UncountedLimit] {
         &self.last_entry.uncounted
     }
@@ -363,8 +373,8 @@ impl Limiter {
         }
     }
 
-    /// Drops a clone of the state in steps, and calls `pause` after each step. The clone may be the last owner of much memory, if
-    /// the state has changed since it was made.
+    /// Drops a clone of the state in steps, and calls `pause` after each step. The clone may be the last
+    /// owner of much memory, if the state has changed since it was made.
     pub fn drop_incrementally(self, mut pause: impl FnMut()) {
         self.resources.drop_incrementally(&mut pause);
         self.permits.drop_incrementally(&mut pause);
@@ -393,8 +403,9 @@ impl Limiter {
         // Create or update the resources that the command names, if they come from a template.
         self.prepare_instances(command)?;
         match command {
-            // `Acquire` tries the request's own resource and then its fallbacks, while `AcquireFrom` tries only one of them.
-            // `without_unsupported_fields` removes the request's endpoint if the log version predates that field.
+            // `Acquire` tries the request's own resource and then its fallbacks, while `AcquireFrom` tries
+            // only one of them. `without_unsupported_fields` removes the request's endpoint if the log
+            // version predates that field.
             Command::Acquire(acquire) => {
                 self.acquire(&self.without_unsupported_fields(acquire), acquire.choices())
             }
@@ -426,7 +437,8 @@ impl Limiter {
         }
     }
 
-    /// Decides whether a proxy may refresh an OAuth token. Each team may use only its share of the table of claims.
+    /// Decides whether a proxy may refresh an OAuth token. Each team may use only its share of the table of
+    /// claims.
     fn apply_refresh_claim(&mut self, claim: &RefreshClaim) -> CommandResult {
         let max_for_team = self.share(claim.team, RefreshClaim::GRANTS_MAX);
         Ok(CommandOutcome::RefreshClaimed(self.refresh_claims.claim(claim, max_for_team, self.now.cluster)))

@@ -1,13 +1,15 @@
-//! Computes the boundaries of calendar windows in wall time, using only the Unix epoch and the bundled time zone database.
+//! Computes the boundaries of calendar windows in wall time, using only the Unix epoch and the bundled time
+//! zone database.
 //!
-//! Windows are half-open, `[start, end)`, and leave no gaps. An epoch window begins at a multiple of its period. Daily, weekly
-//! and monthly windows consist of whole dates in a time zone. A day begins at the first instant of its date: if a clock change
-//! skips midnight, the day begins with that change, and if midnight occurs twice, at the first occurrence. Days are therefore 23,
-//! 24 or 25 h long, with some historical exceptions. A date that a zone skipped altogether has no window.
+//! Windows are half-open, `[start, end)`, and leave no gaps. An epoch window begins at a multiple of its
+//! period. Daily, weekly and monthly windows consist of whole dates in a time zone. A day begins at the first
+//! instant of its date: if a clock change skips midnight, the day begins with that change, and if midnight
+//! occurs twice, at the first occurrence. Days are therefore 23, 24 or 25 h long, with some historical
+//! exceptions. A date that a zone skipped altogether has no window.
 //!
-//! **Hazard:** the database is part of the binary. If a release changes a zone's rules, old and new nodes disagree on when
-//! midnight is in that zone. Their states diverge if such a midnight passes during a rolling upgrade, so the release notes must
-//! mention a new database.
+//! **Hazard:** the database is part of the binary. If a release changes a zone's rules, old and new nodes
+//! disagree on when midnight is in that zone. Their states diverge if such a midnight passes during a rolling
+//! upgrade, so the release notes must mention a new database.
 
 use jiff::{
     Timestamp,
@@ -17,7 +19,8 @@ use jiff::{
 
 use crate::model::{Anchor, FixedWindow, Nanos, TimeZoneName};
 
-/// Returns the start and the exclusive end of the window that contains `at`. All three are nanoseconds of wall time.
+/// Returns the start and the exclusive end of the window that contains `at`. All three are nanoseconds of
+/// wall time.
 pub(super) fn window_at(window: &FixedWindow, at: i64) -> (i64, i64) {
     match &window.anchor {
         Anchor::Midnight(zone) => window_of_dates_at(zone, at, |date| date, tomorrow),
@@ -41,8 +44,8 @@ fn epoch_window_at(period: Nanos, at: i64) -> (i64, i64) {
     (start, start.saturating_add(period))
 }
 
-/// Like `window_at`, for windows of whole dates. `window_start` maps a date to the first date of its window, and
-/// `next_window_start` maps that to the first date of the following window.
+/// Like `window_at`, for windows of whole dates. `window_start` maps a date to the first date of its window,
+/// and `next_window_start` maps that to the first date of the following window.
 fn window_of_dates_at(
     zone: &TimeZoneName,
     at: i64,
@@ -51,12 +54,14 @@ fn window_of_dates_at(
 ) -> (i64, i64) {
     let zone = TimeZone::get(zone.as_str()).expect("a TimeZoneName is in the bundled database");
     let instant = Timestamp::from_nanosecond(i128::from(at)).expect("64 bits of ns lie in 1677 to 2262");
-    // Begin one window early: `end` is the start of the date's window, and the first step moves it into `start`.
+    // Begin one window early: `end` is the start of the date's window, and the first step moves it into
+    // `start`.
     let mut start = i64::MIN;
     let mut date = window_start(zone.to_datetime(instant).date());
     let mut end = first_instant(&zone, date);
-    // Step forward until the window contains `at`. One step is usually enough, but a clock change that repeats the end of the
-    // previous day needs two. Stop at `i64::MAX`, in the year 2262, where the timestamps run out.
+    // Step forward until the window contains `at`. One step is usually enough, but a clock change that
+    // repeats the end of the previous day needs two. Stop at `i64::MAX`, in the year 2262, where the
+    // timestamps run out.
     while end <= at && end < i64::MAX {
         start = end;
         date = next_window_start(date);
@@ -86,7 +91,8 @@ fn day_in_month(date: Date, day: u8) -> Date {
     (1..day.min(days)).fold(first, |date, _| tomorrow(date))
 }
 
-/// The first date of the weekly window that contains `date`, for windows that begin on `weekday` (1 is Monday, 7 is Sunday).
+/// The first date of the weekly window that contains `date`, for windows that begin on `weekday` (1 is
+/// Monday, 7 is Sunday).
 fn weekly_window_start(date: Date, weekday: u8) -> Date {
     let weekday_of_date = date.weekday().to_monday_one_offset().unsigned_abs();
     let days_since_start = (weekday_of_date + 7 - weekday.clamp(1, 7)) % 7;
@@ -97,8 +103,8 @@ fn weekly_window_start(date: Date, weekday: u8) -> Date {
 fn first_instant(zone: &TimeZone, date: Date) -> i64 {
     let midnight = zone.to_ambiguous_timestamp(date.to_datetime(Time::midnight()));
     let is_midnight_skipped = matches!(midnight.offset(), AmbiguousOffset::Gap { .. });
-    // A daylight saving change may skip midnight. `compatible()` then returns an instant at or after that change, so the code
-    // below looks backwards for the change itself, which is where the day begins.
+    // A daylight saving change may skip midnight. `compatible()` then returns an instant at or after that
+    // change, so the code below looks backwards for the change itself, which is where the day begins.
     let compatible = midnight.compatible().expect("64 bits of ns lie far inside the range of timestamps");
     let mut first = compatible.as_nanosecond();
     if is_midnight_skipped

@@ -1,17 +1,20 @@
-//! Fixed windows that are aligned to the Unix epoch or to midnight, in wall time. Below, `tolerance` is the longest time from a
-//! grant until its call reaches the vendor, and `skew` is the limit's `max_clock_skew`.
+//! Fixed windows that are aligned to the Unix epoch or to midnight, in wall time. Below, `tolerance` is the
+//! longest time from a grant until its call reaches the vendor, and `skew` is the limit's `max_clock_skew`.
 //!
-//! **Guarantee:** at most `amount` arrives in each of the vendor's windows, provided that each call arrives within
-//! `[grant, grant + tolerance]` and that the vendor's clock differs from ours by at most `max_clock_skew`.
+//! **Guarantee:** at most `amount` arrives in each of the vendor's windows, provided that each call arrives
+//! within `[grant, grant + tolerance]` and that the vendor's clock differs from ours by at most
+//! `max_clock_skew`.
 //!
-//! A call granted at wall time w arrives within `[w − skew, w + tolerance + skew]` by the vendor's clock. We count it in every
-//! window that this interval overlaps. Whichever window the vendor counts it in, we counted it there too, and our count for a
-//! window never exceeds the amount. Validation keeps `tolerance + 2 · skew` below the shortest window, so a call overlaps at most
-//! two windows: the *current* window, which contains `w − skew`, and the next one. The current window advances only when
-//! `w − skew` passes its end, that is, when our clock is past the boundary by the skew.
+//! A call granted at wall time w arrives within `[w − skew, w + tolerance + skew]` by the vendor's clock. We
+//! count it in every window that this interval overlaps. Whichever window the vendor counts it in, we counted
+//! it there too, and our count for a window never exceeds the amount. Validation keeps `tolerance + 2 · skew`
+//! below the shortest window, so a call overlaps at most two windows: the *current* window, which contains
+//! `w − skew`, and the next one. The current window advances only when `w − skew` passes its end, that is,
+//! when our clock is past the boundary by the skew.
 //!
-//! For example, with windows of a minute and a tolerance of 1 s, a call granted at 12:00:59.5 counts in both 12:00 and 12:01.
-//! Its `DebitPosition` records the starts of these windows as `first` and `second`, so that a correction finds them again.
+//! For example, with windows of a minute and a tolerance of 1 s, a call granted at 12:00:59.5 counts in both
+//! 12:00 and 12:01. Its `DebitPosition` records the starts of these windows as `first` and `second`, so that
+//! a correction finds them again.
 //!
 //! The window boundaries are part of the state, so the time zone is looked up only when the window changes.
 
@@ -24,7 +27,8 @@ use super::{
 };
 use crate::model::{Anchor, FixedWindow, Nanos, Stamp, WallTime};
 
-/// The state of a calendar window: the current window and the one after it. Times are nanoseconds of wall time.
+/// The state of a calendar window: the current window and the one after it. Times are nanoseconds of wall
+/// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CalendarWindowCounter {
     #[n(0)]
@@ -37,15 +41,17 @@ pub struct CalendarWindowCounter {
     /// The amount counted in the current window.
     #[n(3)]
     used: u128,
-    /// The amount counted in the next window: the part of `used` that may reach the vendor after the current window ends.
+    /// The amount counted in the next window: the part of `used` that may reach the vendor after the current
+    /// window ends.
     #[n(4)]
     next_used: u128,
 }
 
-/// A placeholder for a window's usage when the real figure is lost. It exceeds any limit's amount, so the window grants nothing.
+/// A placeholder for a window's usage when the real figure is lost. It exceeds any limit's amount, so the
+/// window grants nothing.
 ///
-/// This happens if `max_clock_skew` is raised so far that a window which the counter has already dropped may still be open at the
-/// vendor.
+/// This happens if `max_clock_skew` is raised so far that a window which the counter has already dropped may
+/// still be open at the vendor.
 const UNKNOWN_USE: u128 = u64::MAX as u128;
 
 type Params<'a> = WindowParams<'a, FixedWindow>;
@@ -66,8 +72,9 @@ impl Params<'_> {
         wall.0.saturating_add_unsigned((self.tolerance + self.window.max_clock_skew).as_nanos())
     }
 
-    /// A number that identifies how time is divided into windows. For windows aligned to the Unix epoch, it is the period in ns.
-    /// Days, weeks and months vary in length, so they get small codes that no real period can have, such as 0 for days.
+    /// A number that identifies how time is divided into windows. For windows aligned to the Unix epoch, it
+    /// is the period in ns. Days, weeks and months vary in length, so they get small codes that no real
+    /// period can have, such as 0 for days.
     fn period_code(&self) -> u64 {
         match self.window.anchor {
             Anchor::Midnight(_) => 0,
@@ -90,8 +97,8 @@ impl Params<'_> {
 }
 
 impl CalendarWindowCounter {
-    /// Creates a counter with `used` counted in the current window. The amount also counts in the next window if a call that is
-    /// granted now may arrive there.
+    /// Creates a counter with `used` counted in the current window. The amount also counts in the next window
+    /// if a call that is granted now may arrive there.
     pub(super) fn with_use(used: u128, params: Params<'_>, now: Stamp) -> Self {
         let (start, end) = window_at(params.window, params.vendor_earliest(now.wall));
         let next_used = if params.vendor_latest(now.wall) >= end { used } else { 0 };
@@ -116,7 +123,8 @@ impl CalendarWindowCounter {
         params.time_until_past(self.advanced_to(params, now).end, now)
     }
 
-    /// The usage that counts against a call that is granted now. A window whose usage is unknown counts as exactly full.
+    /// The usage that counts against a call that is granted now. A window whose usage is unknown counts as
+    /// exactly full.
     pub(super) fn used_or_full(&self, params: Params<'_>, now: WallTime) -> u128 {
         let used = self.advanced_to(params, now).peak_use(params, now);
         if used < UNKNOWN_USE { used } else { u128::from(params.window.amount) }
@@ -136,12 +144,12 @@ impl CalendarWindowCounter {
         }
     }
 
-    /// Adapts the counter to new parameters that keep the window boundaries. `advanced` is this counter, advanced to `now` under
-    /// the old parameters.
+    /// Adapts the counter to new parameters that keep the window boundaries. `advanced` is this counter,
+    /// advanced to `now` under the old parameters.
     ///
-    /// If `max_clock_skew` has grown, the previous window may still be open at the vendor, so it becomes the current window
-    /// again. Two windows are still enough, because validation keeps the skew below a quarter of a window, and the tolerance
-    /// below half.
+    /// If `max_clock_skew` has grown, the previous window may still be open at the vendor, so it becomes the
+    /// current window again. Two windows are still enough, because validation keeps the skew below a quarter
+    /// of a window, and the tolerance below half.
     fn reopened(self, advanced: Self, new: Params<'_>, now: WallTime) -> Self {
         let earliest = new.vendor_earliest(now);
         if earliest >= advanced.start {
@@ -163,8 +171,8 @@ impl CalendarWindowCounter {
         CalendarWindowCounter { start, end, next_end: advanced.end, used, next_used: advanced.used }
     }
 
-    /// The usage of the current window or of the next window, whichever is higher. If the current window's usage is unknown,
-    /// returns that of the next window.
+    /// The usage of the current window or of the next window, whichever is higher. If the current window's
+    /// usage is unknown, returns that of the next window.
     fn known_use(&self) -> u128 {
         if self.used < UNKNOWN_USE { self.used.max(self.next_used) } else { self.next_used }
     }
@@ -185,9 +193,9 @@ impl CalendarWindowCounter {
         params.vendor_latest(now) >= self.end
     }
 
-    /// Whether a debit is counted in the window after the current one. `first` and `second` are the start times of the windows in
-    /// which the debit was counted. Normally only `second` can match. `first` matches if an increase of `max_clock_skew` has
-    /// moved the counter back by one window.
+    /// Whether a debit is counted in the window after the current one. `first` and `second` are the start
+    /// times of the windows in which the debit was counted. Normally only `second` can match. `first` matches
+    /// if an increase of `max_clock_skew` has moved the counter back by one window.
     fn is_counted_in_next(&self, first: i64, second: Option<i64>) -> bool {
         first == self.end || second == Some(self.end)
     }
@@ -211,8 +219,9 @@ impl Counter for CalendarWindowCounter {
         if fits(current.peak_use(params, from.wall)) {
             return from;
         }
-        // The amount does not fit now, so wait for a window boundary. If it fits beside the usage that is already counted in the
-        // next window, wait until that window begins. Otherwise wait for the window after it, which is still empty.
+        // The amount does not fit now, so wait for a window boundary. If it fits beside the usage that is
+        // already counted in the next window, wait until that window begins. Otherwise wait for the window
+        // after it, which is still empty.
         let boundary = if fits(current.next_used) { current.end } else { current.next_end };
         from.after(params.time_until_past(boundary, from.wall))
     }
@@ -230,8 +239,9 @@ impl Counter for CalendarWindowCounter {
     fn refund(&mut self, params: Params<'_>, position: DebitPosition, surplus: u64, now: Stamp) {
         let DebitPosition::Calendar { first, second, period } = position else { return };
         *self = self.advanced_to(params, now.wall);
-        // Refund nothing if the limit's period has changed since the debit. The debit's window may have the same start time as
-        // the current window without being counted in it, so a refund would create capacity. Old debits have no `period`.
+        // Refund nothing if the limit's period has changed since the debit. The debit's window may have the
+        // same start time as the current window without being counted in it, so a refund would create
+        // capacity. Old debits have no `period`.
         if period.is_some_and(|period| period != params.period_code()) {
             return;
         }
@@ -255,8 +265,9 @@ impl Counter for CalendarWindowCounter {
         let DebitPosition::Calendar { first, second, .. } = position else {
             return self.debit(params, extra, now);
         };
-        // Add the extra amount to the current window unless the debit belongs only to earlier windows. The test is `>=` rather
-        // than `==`, because the limit's window boundaries may have been redefined since the debit.
+        // Add the extra amount to the current window unless the debit belongs only to earlier windows. The
+        // test is `>=` rather than `==`, because the limit's window boundaries may have been redefined since
+        // the debit.
         let last_window_start = first.max(second.unwrap_or(first));
         if last_window_start >= self.start {
             self.used += u128::from(extra);
@@ -274,8 +285,8 @@ impl Counter for CalendarWindowCounter {
     fn used(&self, params: Params<'_>, now: Stamp) -> u128 {
         let current = self.advanced_to(params, now.wall);
         let used = current.used_or_full(params, now.wall);
-        // An unknown usage counts as the limit's amount. Report the next window's usage instead if it is higher, which is
-        // possible after the amount was lowered.
+        // An unknown usage counts as the limit's amount. Report the next window's usage instead if it is
+        // higher, which is possible after the amount was lowered.
         if current.used < UNKNOWN_USE { used } else { used.max(current.next_used) }
     }
 
@@ -288,17 +299,19 @@ impl Counter for CalendarWindowCounter {
         }
     }
 
-    /// Adapts the counter to a changed limit. If the window boundaries are unchanged, each window keeps its usage. Otherwise the
-    /// usage is counted in the current window of the new limit.
+    /// Adapts the counter to a changed limit. If the window boundaries are unchanged, each window keeps its
+    /// usage. Otherwise the usage is counted in the current window of the new limit.
     fn carry_over(&self, old: Params<'_>, new: Params<'_>, now: Stamp) -> Self {
         let advanced = self.advanced_to(old, now.wall);
         if old.has_boundaries_of(&new) {
             return self.reopened(advanced, new, now.wall);
         }
-        // Use the larger tolerance, because calls that were granted under the old limit may still be on their way.
+        // Use the larger tolerance, because calls that were granted under the old limit may still be on their
+        // way.
         let cautious = WindowParams { tolerance: old.tolerance.max(new.tolerance), ..new };
         let carried = Self::with_use(advanced.known_use(), cautious, now);
-        // Different definitions can still give the same two windows, as two time zones with the same offset do.
+        // Different definitions can still give the same two windows, as two time zones with the same offset
+        // do.
         let same_windows = (carried.start, carried.end) == (advanced.start, advanced.end)
             && carried.next_end == advanced.next_end;
         if same_windows { advanced } else { carried }

@@ -1,12 +1,13 @@
 //! How long a call counts against a limit, and how much a limit can grant in a given time.
 //!
-//! The bounds allow for the `dispatch_tolerance`, the longest time from a grant until its call reaches the vendor, and for
-//! `max_clock_skew`, the most by which the vendor's clock differs from ours.
+//! The bounds allow for the `dispatch_tolerance`, the longest time from a grant until its call reaches the
+//! vendor, and for `max_clock_skew`, the most by which the vendor's clock differs from ours.
 
 use super::{CounterParams, calendar::window_at, scale::saturating_u64};
 use crate::model::{Anchor, LimitKind, Nanos, WallTime};
 
-/// How long from `now` until the vendor has certainly stopped counting all calls granted so far against this limit.
+/// How long from `now` until the vendor has certainly stopped counting all calls granted so far against this
+/// limit.
 pub(crate) fn counts_for(params: CounterParams<'_>, now: WallTime) -> Nanos {
     let CounterParams { kind, dispatch_tolerance } = params;
     match kind {
@@ -24,8 +25,8 @@ pub(crate) fn counts_for(params: CounterParams<'_>, now: WallTime) -> Nanos {
     }
 }
 
-/// How far back from `now` a grant can lie and still count against the limit. `None` for buckets and concurrency limits, which
-/// have no such bound.
+/// How far back from `now` a grant can lie and still count against the limit. `None` for buckets and
+/// concurrency limits, which have no such bound.
 pub(crate) fn counts_since(params: CounterParams<'_>, now: WallTime) -> Option<Nanos> {
     match params.kind {
         LimitKind::FixedWindow(window) if window.anchor != Anchor::FirstRequest => {
@@ -37,7 +38,8 @@ pub(crate) fn counts_since(params: CounterParams<'_>, now: WallTime) -> Option<N
     }
 }
 
-/// The maximum amount that a limit can grant in any interval of length `span`. `None` for a concurrency limit.
+/// The maximum amount that a limit can grant in any interval of length `span`. `None` for a concurrency
+/// limit.
 pub(crate) fn most_within(params: CounterParams<'_>, span: Nanos) -> Option<u64> {
     let CounterParams { kind, dispatch_tolerance } = params;
     let span = u128::from((span + dispatch_tolerance).0);
@@ -45,8 +47,8 @@ pub(crate) fn most_within(params: CounterParams<'_>, span: Nanos) -> Option<u64>
     let amount = u128::from(kind.amount());
     Some(saturating_u64(match kind {
         LimitKind::SlidingWindow(_) => amount * (span / period + 1),
-        // Add 2 for the partial windows at both ends of the span. Days, weeks and months have only a nominal period. Count
-        // 7/8 of it, because a real window can be shorter, as February is.
+        // Add 2 for the partial windows at both ends of the span. Days, weeks and months have only a nominal
+        // period. Count 7/8 of it, because a real window can be shorter, as February is.
         LimitKind::FixedWindow(window) if window.anchor.nominal_period().is_some() => {
             amount * (span / (period * 7 / 8) + 2)
         }

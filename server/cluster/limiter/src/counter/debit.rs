@@ -4,7 +4,8 @@ use minicbor::{Decode, Encode};
 
 use crate::model::ClusterTime;
 
-/// The amount that one permit debited from one counter, and where it was counted, so that the debit can be corrected later.
+/// The amount that one permit debited from one counter, and where it was counted, so that the debit can be
+/// corrected later.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Debit {
     #[n(0)]
@@ -23,7 +24,8 @@ impl Debit {
 /// Identifies the window or bucket entry in which a debit was counted, so that a refund can find it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum DebitPosition {
-    /// The debit was counted in a token bucket or leaky bucket. `number` is its sequence number there, and `at` is its time.
+    /// The debit was counted in a token bucket or leaky bucket. `number` is its sequence number there, and
+    /// `at` is its time.
     #[n(0)]
     Numbered {
         #[n(0)]
@@ -31,10 +33,12 @@ pub(super) enum DebitPosition {
         #[n(1)]
         number: u64,
     },
-    /// The debit was counted in one or two calendar windows, which start at the wall times `first` and `second`.
+    /// The debit was counted in one or two calendar windows, which start at the wall times `first` and
+    /// `second`.
     ///
-    /// `period` distinguishes windows with the same start, in case the limit's period changes later. It is the period in ns, or a
-    /// small code for days, weeks and months. It is `None` in debits from older versions.
+    /// `period` distinguishes windows with the same start, in case the limit's period changes later. It is
+    /// the period in ns, or a small code for days, weeks and months. It is `None` in debits from older
+    /// versions.
     #[n(1)]
     Calendar {
         #[n(0)]
@@ -44,8 +48,8 @@ pub(super) enum DebitPosition {
         #[n(2)]
         period: Option<u64>,
     },
-    /// The debit was counted in a window that opens with the first request. `window` is the time at which that window opened,
-    /// and `at` is the time of the debit.
+    /// The debit was counted in a window that opens with the first request. `window` is the time at which
+    /// that window opened, and `at` is the time of the debit.
     #[n(2)]
     FirstRequest {
         #[n(0)]
@@ -53,7 +57,8 @@ pub(super) enum DebitPosition {
         #[n(1)]
         at: ClusterTime,
     },
-    /// The debit was counted in a sliding window, in the time slice (sub-bucket) number `index`. Each slice is `width_ns` long.
+    /// The debit was counted in a sliding window, in the time slice (sub-bucket) number `index`. Each slice
+    /// is `width_ns` long.
     #[n(3)]
     Sliding {
         #[n(0)]
@@ -61,7 +66,8 @@ pub(super) enum DebitPosition {
         #[n(1)]
         index: u64,
     },
-    /// The counter no longer tracks where the debit was counted. The debit can still be increased, but not refunded.
+    /// The counter no longer tracks where the debit was counted. The debit can still be increased, but not
+    /// refunded.
     #[n(4)]
     Settled,
 }

@@ -3,8 +3,8 @@
 use super::debit::DebitPosition;
 use crate::model::{Nanos, Stamp};
 
-/// The operations of a rate counter. Each kind of counter has its own parameter type. Callers must check that `amount` is at most
-/// [`most`](super::most), the largest amount that the limit can grant to one request.
+/// The operations of a rate counter. Each kind of counter has its own parameter type. Callers must check that
+/// `amount` is at most [`most`](super::most), the largest amount that the limit can grant to one request.
 pub(super) trait Counter: Sized {
     type Params<'a>: Copy;
 

@@ -1,15 +1,15 @@
 //! Leaky bucket: evenly paced, no bursts.
 //!
-//! **Guarantee:** after a grant of cost c, nothing is granted for `c · period / amount`. For example, at 10 per second, a
-//! call of cost 3 is followed by 300 ms without grants.
+//! **Guarantee:** after a grant of cost c, nothing is granted for `c · period / amount`. For example, at 10
+//! per second, a call of cost 3 is followed by 300 ms without grants.
 //!
-//! This is the virtual scheduling form of the generic cell rate algorithm (ITU-T I.371, annex A) with a burst tolerance of zero.
-//! The state is `next`, the earliest time of the next grant. Its unit is `1 / amount` ns, so that `c · period / amount` needs no
-//! division or rounding. A grant at t requires `t · amount ≥ next`, and then sets `next = t · amount + c · period`, which gives
-//! the guarantee.
+//! This is the virtual scheduling form of the generic cell rate algorithm (ITU-T I.371, annex A) with a burst
+//! tolerance of zero. The state is `next`, the earliest time of the next grant. Its unit is `1 / amount` ns,
+//! so that `c · period / amount` needs no division or rounding. A grant at t requires `t · amount ≥ next`,
+//! and then sets `next = t · amount + c · period`, which gives the guarantee.
 //!
-//! A grant is possible only after all earlier grants have drained from the bucket. So only the newest debit can be refunded,
-//! which moves `next` back to where it would be without that debit.
+//! A grant is possible only after all earlier grants have drained from the bucket. So only the newest debit
+//! can be refunded, which moves `next` back to where it would be without that debit.
 
 use minicbor::{Decode, Encode};
 
@@ -26,7 +26,8 @@ pub struct LeakyBucketCounter {
     /// The earliest time of the next grant, in units of `1 / amount` ns of cluster time.
     #[n(0)]
     next: u128,
-    /// When this counter was created. Older debits belong to a previous counter, which was dropped while it was idle.
+    /// When this counter was created. Older debits belong to a previous counter, which was dropped while it
+    /// was idle.
     #[n(1)]
     created_at: ClusterTime,
     /// The number of debits so far, which is also the number of the next debit.
@@ -86,8 +87,8 @@ impl Counter for LeakyBucketCounter {
         DebitPosition::Settled
     }
 
-    /// The amount that can be granted now: the limit's whole amount if the bucket is empty, and 0 while an earlier grant is still
-    /// draining. Negative if more than the limit's amount has yet to drain.
+    /// The amount that can be granted now: the limit's whole amount if the bucket is empty, and 0 while an
+    /// earlier grant is still draining. Negative if more than the limit's amount has yet to drain.
     fn available(&self, params: &LeakyBucket, now: Stamp) -> i128 {
         let amount = i128::from(params.amount);
         match self.used(params, now) {
@@ -112,8 +113,8 @@ impl Counter for LeakyBucketCounter {
     }
 }
 
-/// Converts `now` from nanoseconds to the unit in which the leaky bucket stores times, `1 / amount` ns. The result is below
-/// 2^104.
+/// Converts `now` from nanoseconds to the unit in which the leaky bucket stores times, `1 / amount` ns. The
+/// result is below 2^104.
 fn scaled_time(params: &LeakyBucket, now: ClusterTime) -> u128 {
     u128::from(now.0) * u128::from(params.amount)
 }

@@ -1,19 +1,22 @@
-//! The counters that implement the limits, one file for each kind. They use only integers, and take the time as an argument.
+//! The counters that implement the limits, one file for each kind. They use only integers, and take the time
+//! as an argument.
 //!
-//! All rate counters have the same operations ([`RateCounter`]): find when an amount fits, debit it, correct a debit, report the
-//! remaining capacity, and carry the state over to new parameters. `earliest` serves both the decision ("does it fit now?" is
-//! `earliest(from) == from`) and `retry_after`, so the two can never disagree. [`Slots`] has its own interface, because it counts
-//! slots that are held and not amounts that were spent.
+//! All rate counters have the same operations ([`RateCounter`]): find when an amount fits, debit it, correct
+//! a debit, report the remaining capacity, and carry the state over to new parameters. `earliest` serves both
+//! the decision ("does it fit now?" is `earliest(from) == from`) and `retry_after`, so the two can never
+//! disagree. [`Slots`] has its own interface, because it counts slots that are held and not amounts that were
+//! spent.
 //!
 //! Three rules hold for all kinds:
 //!
 //! * Rounding is always against the caller: waits are rounded up, refunds are rounded down.
-//! * A refund never leaves more than the counter would have had without the debit. A bucket that has refilled since refunds
-//!   nothing, and neither does a window that has passed: otherwise the amount could be spent a second time.
-//! * An amount is at most [`MAX_AMOUNT`](crate::model::MAX_AMOUNT) = 10^12 and a period at most 400 days < 2^55 ns. So an amount
-//!   times a period is below 2^95, cluster time times an amount is below 2^104, and 128 bits hold sums of millions of such
-//!   products. Only the debt of an overdrawn counter has no bound of its own. It saturates at 2^128, which the fastest refill
-//!   would take ten billion years to repay.
+//! * A refund never leaves more than the counter would have had without the debit. A bucket that has refilled
+//!   since refunds nothing, and neither does a window that has passed: otherwise the amount could be spent a
+//!   second time.
+//! * An amount is at most [`MAX_AMOUNT`](crate::model::MAX_AMOUNT) = 10^12 and a period at most 400 days <
+//!   2^55 ns. So an amount times a period is below 2^95, cluster time times an amount is below 2^104, and 128
+//!   bits hold sums of millions of such products. Only the debt of an overdrawn counter has no bound of its
+//!   own. It saturates at 2^128, which the fastest refill would take ten billion years to repay.
 
 use crate::model::{LimitKind, Nanos};
 
@@ -46,12 +49,13 @@ pub use slots::{SlotHolder, Slots};
 pub struct CounterParams<'a> {
     /// The limit's algorithm and its parameters.
     pub kind: &'a LimitKind,
-    /// The longest time between a grant and the call's arrival at the vendor. A window limit counts a call in every window that
-    /// the call could reach within this time.
+    /// The longest time between a grant and the call's arrival at the vendor. A window limit counts a call in
+    /// every window that the call could reach within this time.
     pub dispatch_tolerance: Nanos,
 }
 
-/// The largest amount that the limit can grant to one request. `None` for a concurrency limit, where each permit takes one slot.
+/// The largest amount that the limit can grant to one request. `None` for a concurrency limit, where each
+/// permit takes one slot.
 pub fn most(kind: &LimitKind) -> Option<u64> {
     match kind {
         LimitKind::TokenBucket(bucket) => Some(bucket.capacity),

@@ -1,8 +1,8 @@
-//! The arithmetic of use by others: the use of a limit by callers outside Tollgate. A counter holds that use as one [`Debit`]
-//! beside the debits of our own permits.
+//! The arithmetic of use by others: the use of a limit by callers outside Tollgate. A counter holds that use
+//! as one [`Debit`] beside the debits of our own permits.
 //!
-//! Use by others leaves a counter only as a refund of that debit. A refund never leaves more than the counter would have had
-//! without the debit, so it cannot give back our own use.
+//! Use by others leaves a counter only as a refund of that debit. A refund never leaves more than the counter
+//! would have had without the debit, so it cannot give back our own use.
 //!
 //! For example, if the vendor reports 30 fewer remaining calls than we count, that debit is 30.
 //! `apply/feedback/use_by_others.rs` decides when it grows or shrinks.
@@ -11,8 +11,8 @@ use super::{CounterParams, Debit, RateCounter, kind::WindowParams, parts_per_uni
 use crate::model::{LimitKind, Nanos, Stamp};
 
 impl RateCounter {
-    /// The remaining quota that we expect the vendor to have now. Unlike [`available`](Self::available), it has no margin for
-    /// calls that are on their way. Negative if the counter is overdrawn.
+    /// The remaining quota that we expect the vendor to have now. Unlike [`available`](Self::available), it
+    /// has no margin for calls that are on their way. Negative if the counter is overdrawn.
     pub(crate) fn left_at_vendor(&self, params: CounterParams, now: Stamp) -> i64 {
         match (self, params.kind) {
             (RateCounter::TokenBucket(counter), LimitKind::TokenBucket(bucket)) => {
@@ -29,15 +29,17 @@ impl RateCounter {
 
     /// Returns a copy of the counter in which `debit` is refunded.
     pub(crate) fn without(&self, params: CounterParams, debit: &Debit, now: Stamp) -> RateCounter {
-        // Refund a token bucket as of its last change. A refund restarts the bucket's safety margin for calls in flight, so a
-        // refund at `now` would make the computed waits depend on when this function is called.
+        // Refund a token bucket as of its last change. A refund restarts the bucket's safety margin for calls
+        // in flight, so a refund at `now` would make the computed waits depend on when this function is
+        // called.
         let refunded_at = match self {
             RateCounter::TokenBucket(counter) => Stamp { cluster: counter.changed_at(), ..now },
             _ => now,
         };
         let mut counter = self.clone();
         counter.cancel(params, debit.clone(), refunded_at);
-        // A refund can shorten a window that opens with the first request. The copy must close when the original does.
+        // A refund can shorten a window that opens with the first request. The copy must close when the
+        // original does.
         counter.align_window_with(self);
         counter
     }
@@ -48,8 +50,8 @@ impl RateCounter {
         u64::try_from(left_without.saturating_sub(self.left_at_vendor(params, now))).unwrap_or(0)
     }
 
-    /// Adds `extra` to the use by others. Returns a debit that replaces `debit`, and covers both `extra` and the part of
-    /// `debit` that still counts.
+    /// Adds `extra` to the use by others. Returns a debit that replaces `debit`, and covers both `extra` and
+    /// the part of `debit` that still counts.
     pub(crate) fn enlarge(
         &mut self,
         params: CounterParams,
@@ -61,8 +63,8 @@ impl RateCounter {
         if still_counted == 0 {
             return self.debit(params, extra, now);
         }
-        // In a fixed window, increase the existing debit. A new debit near the window's end would count the whole amount in the
-        // next window too.
+        // In a fixed window, increase the existing debit. A new debit near the window's end would count the
+        // whole amount in the next window too.
         if matches!(params.kind, LimitKind::FixedWindow(_)) {
             let amount = debit.amount.saturating_add(extra);
             self.correct(params, &mut debit, amount, now);
@@ -77,7 +79,8 @@ impl RateCounter {
     /// Like [`used`](Self::used), but omits a partly refilled token.
     fn used_rounded_down(&self, params: CounterParams, now: Stamp) -> u64 {
         match params.kind {
-            // A bucket counts in parts of a token. Round down, or a fraction of our own tokens would pass for use by others.
+            // A bucket counts in parts of a token. Round down, or a fraction of our own tokens would pass for
+            // use by others.
             LimitKind::TokenBucket(bucket) => {
                 let parts_per_token = parts_per_unit(params.kind);
                 let parts_spent =
@@ -88,9 +91,9 @@ impl RateCounter {
         }
     }
 
-    /// Turns `amount`, which was debited in pieces at unknown times from `since` on, into a single debit that can be refunded.
-    /// Log versions before 6 recorded only such a sum. The debit covers only the part that certainly still counts. Returns
-    /// `None` if there is no such part.
+    /// Turns `amount`, which was debited in pieces at unknown times from `since` on, into a single debit that
+    /// can be refunded. Log versions before 6 recorded only such a sum. The debit covers only the part that
+    /// certainly still counts. Returns `None` if there is no such part.
     pub(crate) fn merge_debits(
         &mut self,
         params: CounterParams,
@@ -98,8 +101,8 @@ impl RateCounter {
         since: Stamp,
         now: Stamp,
     ) -> Option<Debit> {
-        // Compute a lower bound on the part that still counts: debit the whole amount from an empty counter at the earliest
-        // possible time, and see how much of it is left now.
+        // Compute a lower bound on the part that still counts: debit the whole amount from an empty counter
+        // at the earliest possible time, and see how much of it is left now.
         let mut trial_counter = RateCounter::fresh(params, since);
         let earliest_debit = trial_counter.debit(params, amount, since);
         let still_counted = trial_counter.used_rounded_down(params, now);
@@ -108,11 +111,12 @@ impl RateCounter {
             return None;
         }
 
-        // Take the amount out of the counter, and debit it again in one piece. A calendar window already has it in one piece.
+        // Take the amount out of the counter, and debit it again in one piece. A calendar window already has
+        // it in one piece.
         match self {
             RateCounter::CalendarWindow(_) => return Some(Debit { amount, ..earliest_debit }),
-            // Remove the amount from the oldest time slices. Even if they held our own use, that use then expires no earlier
-            // than before.
+            // Remove the amount from the oldest time slices. Even if they held our own use, that use then
+            // expires no earlier than before.
             RateCounter::SlidingWindow(counter) => {
                 let LimitKind::SlidingWindow(window) = params.kind else { return None };
                 counter.remove_oldest(

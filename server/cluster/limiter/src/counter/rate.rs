@@ -1,6 +1,7 @@
 //! A counter for any kind of rate limit. Dispatches each operation to the implementation for that kind.
 //!
-//! Throughout, `params` holds the limit's definition and the dispatch tolerance. A fixed window's *anchor* says where its windows begin, such as at midnight or with the first request.
+//! Throughout, `params` holds the limit's definition and the dispatch tolerance. A fixed window's *anchor*
+//! says where its windows begin, such as at midnight or with the first request.
 
 mod arrival;
 mod turn;
@@ -22,8 +23,9 @@ use super::{
 };
 use crate::model::{Anchor, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp};
 
-/// The state of one rate limit for one key, consumer or subject, or for the whole resource. Callers must pass timestamps that
-/// never go backwards, and the parameters with which the counter was created or to which it was last carried over.
+/// The state of one rate limit for one key, consumer or subject, or for the whole resource. Callers must pass
+/// timestamps that never go backwards, and the parameters with which the counter was created or to which it
+/// was last carried over.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RateCounter {
     /// The counter of a token bucket.
@@ -82,8 +84,8 @@ impl RateCounter {
         }
     }
 
-    /// The earliest moment, not before `from`, at which `amount` fits if nothing else changes. Returns `from` if the amount fits
-    /// now, and `None` if it can never fit. Waits are capped at 584 years.
+    /// The earliest moment, not before `from`, at which `amount` fits if nothing else changes. Returns `from`
+    /// if the amount fits now, and `None` if it can never fit. Waits are capped at 584 years.
     pub fn earliest(&self, params: CounterParams, amount: u64, from: Stamp) -> Option<Stamp> {
         let largest_grant = most(params.kind);
         if largest_grant.is_some_and(|largest| amount > largest) {
@@ -99,8 +101,9 @@ impl RateCounter {
         Debit { amount, position }
     }
 
-    /// Debits `amount` of past use that was taken over from another limit. For a window that opens with the first request, the
-    /// start of the vendor's window is then unknown, so our window is *floating*: it stays open until one period after its newest grant.
+    /// Debits `amount` of past use that was taken over from another limit. For a window that opens with the
+    /// first request, the start of the vendor's window is then unknown, so our window is *floating*: it stays
+    /// open until one period after its newest grant.
     pub(crate) fn debit_carried(&mut self, params: CounterParams, amount: u64, now: Stamp) {
         match (&mut *self, KindParams::of(params)) {
             (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) => {
@@ -114,10 +117,11 @@ impl RateCounter {
         }
     }
 
-    /// Debits `amount` for calls that may or may not have been granted, at unknown times within the last `span`.
+    /// Debits `amount` for calls that may or may not have been granted, at unknown times within the last
+    /// `span`.
     ///
-    /// Can fail only for a window that opens with the first request: if the calls could belong to different windows of the
-    /// vendor, it returns false and changes nothing.
+    /// Can fail only for a window that opens with the first request: if the calls could belong to different
+    /// windows of the vendor, it returns false and changes nothing.
     pub(crate) fn debit_past(&mut self, params: CounterParams, amount: u64, span: Nanos, now: Stamp) -> bool {
         match (&mut *self, KindParams::of(params)) {
             (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) => {
@@ -130,9 +134,9 @@ impl RateCounter {
         }
     }
 
-    /// Changes an earlier debit to the call's actual `amount`. If too much was debited, refunds the difference, except for any
-    /// part that has since expired or been refilled. If too little was debited, debits the difference now, even if that overdraws
-    /// the counter.
+    /// Changes an earlier debit to the call's actual `amount`. If too much was debited, refunds the
+    /// difference, except for any part that has since expired or been refilled. If too little was debited,
+    /// debits the difference now, even if that overdraws the counter.
     pub fn correct(&mut self, params: CounterParams, debit: &mut Debit, amount: u64, now: Stamp) {
         if amount < debit.amount {
             let refund_factor = if crate::seeded_bug!("double-credit") { 2 } else { 1 };
@@ -155,8 +159,9 @@ impl RateCounter {
         debit.amount = amount;
     }
 
-    /// Call this after [`correct`](Self::correct) has raised a debit. If a window that opens with the first request is now more
-    /// than half full, it stops granting around its end. This is a separate step because log versions before 6 omit it.
+    /// Call this after [`correct`](Self::correct) has raised a debit. If a window that opens with the first
+    /// request is now more than half full, it stops granting around its end. This is a separate step because
+    /// log versions before 6 omit it.
     pub(crate) fn note_extra_use(&mut self, params: CounterParams, now: Stamp) {
         if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) =
             (self, KindParams::of(params))
@@ -165,11 +170,11 @@ impl RateCounter {
         }
     }
 
-    /// Refunds the debit of a call that was never made, except for any part that has since expired or been refilled. Call it at
-    /// most once per debit.
+    /// Refunds the debit of a call that was never made, except for any part that has since expired or been
+    /// refilled. Call it at most once per debit.
     ///
-    /// Unlike [`correct`](Self::correct) with an amount of 0, this also records that the call cannot have opened a window at the
-    /// vendor.
+    /// Unlike [`correct`](Self::correct) with an amount of 0, this also records that the call cannot have
+    /// opened a window at the vendor.
     pub fn refund(&mut self, params: CounterParams, debit: &mut Debit, now: Stamp) {
         self.correct(params, debit, 0, now);
         if let RateCounter::FirstRequestWindow(counter) = self {
@@ -179,8 +184,8 @@ impl RateCounter {
         debit.position = DebitPosition::Settled;
     }
 
-    /// The amount that could be granted now. Negative if the counter is overdrawn, for example because a call cost more than its
-    /// permit reserved.
+    /// The amount that could be granted now. Negative if the counter is overdrawn, for example because a call
+    /// cost more than its permit reserved.
     pub fn available(&self, params: CounterParams, now: Stamp) -> i64 {
         let available = dispatch!(self, params, |counter, kind_params| counter.available(kind_params, now));
         i64::try_from(available).unwrap_or(if available < 0 { i64::MIN } else { i64::MAX })
@@ -192,17 +197,17 @@ impl RateCounter {
         saturating_u64(used)
     }
 
-    /// The time until the counter is back in its unused state, assuming no more debits. Zero if and only if the counter cannot be
-    /// distinguished from a new one.
+    /// The time until the counter is back in its unused state, assuming no more debits. Zero if and only if
+    /// the counter cannot be distinguished from a new one.
     pub fn fresh_in(&self, params: CounterParams, now: Stamp) -> Nanos {
         dispatch!(self, params, |counter, kind_params| counter.fresh_in(kind_params, now))
     }
 
-    /// Returns this counter adapted to a changed limit. The kind of limit must stay the same, but a fixed window may change its
-    /// anchor.
+    /// Returns this counter adapted to a changed limit. The kind of limit must stay the same, but a fixed
+    /// window may change its anchor.
     ///
-    /// The change frees no capacity: past usage still counts, and the remaining capacity is capped at the new amount. The new
-    /// limit is guaranteed to hold only for grants that are made after the change.
+    /// The change frees no capacity: past usage still counts, and the remaining capacity is capped at the new
+    /// amount. The new limit is guaranteed to hold only for grants that are made after the change.
     pub fn carry_over(&self, old: CounterParams, new: CounterParams, now: Stamp) -> RateCounter {
         match (self, KindParams::of(old), KindParams::of(new)) {
             (Self::TokenBucket(counter), KindParams::TokenBucket(old), KindParams::TokenBucket(new)) => {
@@ -221,8 +226,9 @@ impl RateCounter {
                 KindParams::CalendarWindow(old),
                 KindParams::FirstRequestWindow(new),
             ) => {
-                // Carry over `used_or_full`, although it can be less than `used`, so that old log entries replay with the same
-                // result. From `LogVersion::NEW_ANCHORS_KEEP_ALL_USE` on, the caller debits the difference.
+                // Carry over `used_or_full`, although it can be less than `used`, so that old log entries
+                // replay with the same result. From `LogVersion::NEW_ANCHORS_KEEP_ALL_USE` on, the caller
+                // debits the difference.
                 let used = counter.used_or_full(old, now.wall);
                 Self::FirstRequestWindow(FirstRequestWindowCounter::floating(used, old.tolerance, new, now))
             }

@@ -9,13 +9,14 @@ pub(super) fn saturating_u64(value: u128) -> u64 {
 
 /// Multiplies `amount` by the period in ns. The result is below 2^95.
 ///
-/// Buckets count in these scaled units to avoid division: a rate of 5 tokens per period becomes exactly 5 units per nanosecond.
+/// Buckets count in these scaled units to avoid division: a rate of 5 tokens per period becomes exactly 5
+/// units per nanosecond.
 pub(super) fn scaled(amount: u64, period: Nanos) -> u128 {
     u128::from(amount) * u128::from(period.as_nanos())
 }
 
-/// `value / divisor`, rounded down. Uses a 64-bit division if the value fits, which it nearly always does, because that is
-/// several times as fast as a 128-bit division.
+/// `value / divisor`, rounded down. Uses a 64-bit division if the value fits, which it nearly always does,
+/// because that is several times as fast as a 128-bit division.
 pub(super) fn div_floor(value: i128, divisor: u64) -> i128 {
     match u64::try_from(value) {
         Ok(value) => i128::from(value / divisor),

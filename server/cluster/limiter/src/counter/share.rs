@@ -1,18 +1,22 @@
-//! Counts each budget's share of a limit. A budget assigns a percentage of a limit to some consumers, either as a guaranteed
-//! minimum (a reserve) or as a maximum (a ceiling). Each share has its own counter, of the same kind as the limit's counter.
+//! Counts each budget's share of a limit. A budget assigns a percentage of a limit to some consumers, either
+//! as a guaranteed minimum (a reserve) or as a maximum (a ceiling). Each share has its own counter, of the
+//! same kind as the limit's counter.
 //!
-//! A share has the limit's parameters, scaled by its percentage: the capacity *and* the refill of a token bucket, the amount of a
-//! window, or the number of slots. Rates are scaled exactly, by lengthening the period. Amounts are rounded down.
-//! For example, 25% of a bucket that holds 10 and refills 10 per second holds 2, and refills 250 per 100 seconds.
+//! A share has the limit's parameters, scaled by its percentage: the capacity *and* the refill of a token
+//! bucket, the amount of a window, or the number of slots. Rates are scaled exactly, by lengthening the
+//! period. Amounts are rounded down. For example, 25% of a bucket that holds 10 and refills 10 per second
+//! holds 2, and refills 250 per 100 seconds.
 //!
-//! A *reserve* is a share that pays a debit only up to its remaining capacity. Any excess comes from the limit's unreserved
-//! capacity, and is not debited from the reserve. To check that a debit leaves other budgets' reserves intact, the limiter
-//! compares the remaining capacity of the limit with that of the reserves. Token buckets hold fractions of a unit, so the
-//! comparison uses *parts*, which are small enough to make every value an integer ([`parts_per_unit`]). A limit has at most 2^95
-//! parts, and the parts of its shares are a hundred times as small, so 128 bits hold the sums.
+//! A *reserve* is a share that pays a debit only up to its remaining capacity. Any excess comes from the
+//! limit's unreserved capacity, and is not debited from the reserve. To check that a debit leaves other
+//! budgets' reserves intact, the limiter compares the remaining capacity of the limit with that of the
+//! reserves. Token buckets hold fractions of a unit, so the comparison uses *parts*, which are small enough
+//! to make every value an integer ([`parts_per_unit`]). A limit has at most 2^95 parts, and the parts of its
+//! shares are a hundred times as small, so 128 bits hold the sums.
 //!
-//! A first-request window opens with the first request of *any* consumer. The counters of its shares therefore follow the window
-//! of the limit's own counter ([`aligned_with_limit`]), and track only their usage within it.
+//! A first-request window opens with the first request of *any* consumer. The counters of its shares
+//! therefore follow the window of the limit's own counter ([`aligned_with_limit`]), and track only their
+//! usage within it.
 
 use std::borrow::Cow;
 
@@ -21,8 +25,8 @@ use minicbor::{Decode, Encode};
 use super::{CounterParams, Debit, RateCounter, debit::DebitPosition};
 use crate::model::{LimitKind, SHARE_PERIODS, Stamp, WallTime};
 
-/// The part of a debit that was paid from a budget's reserve, the capacity that is guaranteed to that budget. It is recorded so
-/// that a refund can return it to the reserve.
+/// The part of a debit that was paid from a budget's reserve, the capacity that is guaranteed to that budget.
+/// It is recorded so that a refund can return it to the reserve.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReserveDebit {
     #[n(0)]
@@ -32,8 +36,8 @@ pub struct ReserveDebit {
 }
 
 impl ReserveDebit {
-    /// Converts the amount that was taken from a budget's reserve to a `Debit`. Do not use it for token buckets, which record
-    /// that amount in fractions of a token.
+    /// Converts the amount that was taken from a budget's reserve to a `Debit`. Do not use it for token
+    /// buckets, which record that amount in fractions of a token.
     pub(crate) fn to_debit(&self) -> Debit {
         Debit { amount: self.parts as u64, position: self.position }
     }
@@ -41,7 +45,8 @@ impl ReserveDebit {
 
 /// How many *parts* make one unit of a limit. Counters calculate in parts to avoid fractions.
 ///
-/// A token bucket has as many parts per token as its refill period has nanoseconds. For all other limits, a part is a whole unit.
+/// A token bucket has as many parts per token as its refill period has nanoseconds. For all other limits, a
+/// part is a whole unit.
 pub(crate) fn parts_per_unit(kind: &LimitKind) -> i128 {
     match kind {
         LimitKind::TokenBucket(bucket) => i128::from(bucket.refill_period.as_nanos()),
@@ -51,7 +56,8 @@ pub(crate) fn parts_per_unit(kind: &LimitKind) -> i128 {
 
 /// How many parts of a budget's share make one part of the whole limit.
 ///
-/// For a token bucket this is 100, because the share's refill period is 100 times as long. For other limits it is 1.
+/// For a token bucket this is 100, because the share's refill period is 100 times as long. For other limits
+/// it is 1.
 pub(crate) fn share_parts(kind: &LimitKind) -> i128 {
     match kind {
         LimitKind::TokenBucket(_) => SHARE_PERIODS.into(),
@@ -61,7 +67,8 @@ pub(crate) fn share_parts(kind: &LimitKind) -> i128 {
 
 /// Returns the counter for a budget's share of a limit, or a new counter if `share` is `None`.
 ///
-/// If the limit's window opens with the first request, the result takes its window from `whole`, the counter of the whole limit.
+/// If the limit's window opens with the first request, the result takes its window from `whole`, the counter
+/// of the whole limit.
 pub(crate) fn aligned_with_limit<'a>(
     share: Option<&'a RateCounter>,
     whole: Option<&RateCounter>,
@@ -72,7 +79,8 @@ pub(crate) fn aligned_with_limit<'a>(
         (Some(RateCounter::FirstRequestWindow(share)), Some(RateCounter::FirstRequestWindow(whole))) => {
             Cow::Owned(RateCounter::FirstRequestWindow(whole.with_use_of(share)))
         }
-        // The share has no counter, or its window has ended: the whole limit's counter is dropped only when it is idle.
+        // The share has no counter, or its window has ended: the whole limit's counter is dropped only when
+        // it is idle.
         (Some(RateCounter::FirstRequestWindow(_)), _) | (None, _) => {
             Cow::Owned(RateCounter::fresh(params, now))
         }
@@ -81,8 +89,8 @@ pub(crate) fn aligned_with_limit<'a>(
 }
 
 impl RateCounter {
-    /// Moves this counter, which counts one budget's share, into the same window as `whole`, the counter of the whole limit. Only
-    /// affects windows that open with the first request.
+    /// Moves this counter, which counts one budget's share, into the same window as `whole`, the counter of
+    /// the whole limit. Only affects windows that open with the first request.
     pub(crate) fn align_window_with(&mut self, whole: &RateCounter) {
         if let (RateCounter::FirstRequestWindow(share), RateCounter::FirstRequestWindow(whole)) =
             (self, whole)
@@ -91,7 +99,8 @@ impl RateCounter {
         }
     }
 
-    /// The remaining capacity, in the counter's fractional units (see [`parts_per_unit`]). Negative if the counter is overdrawn.
+    /// The remaining capacity, in the counter's fractional units (see [`parts_per_unit`]). Negative if the
+    /// counter is overdrawn.
     pub(crate) fn parts_left(&self, params: CounterParams, now: Stamp) -> i128 {
         match (self, params.kind) {
             (RateCounter::TokenBucket(counter), LimitKind::TokenBucket(bucket)) => {
@@ -101,8 +110,8 @@ impl RateCounter {
         }
     }
 
-    /// Pays as much of `amount` as possible from this counter, which is a budget's reserve. Returns `None` if the reserve is
-    /// used up.
+    /// Pays as much of `amount` as possible from this counter, which is a budget's reserve. Returns `None` if
+    /// the reserve is used up.
     pub(crate) fn debit_reserve(
         &mut self,
         params: CounterParams,
@@ -119,8 +128,8 @@ impl RateCounter {
             (RateCounter::TokenBucket(counter), LimitKind::TokenBucket(bucket)) => {
                 counter.debit_parts(bucket, parts, now.cluster)
             }
-            // Limits other than token buckets count in whole units, so `parts` is a plain amount. The cast is lossless, because
-            // `parts` is at most `amount`.
+            // Limits other than token buckets count in whole units, so `parts` is a plain amount. The cast is
+            // lossless, because `parts` is at most `amount`.
             _ => self.debit(params, parts as u64, now).position,
         };
         Some(ReserveDebit { parts, position })
@@ -128,7 +137,8 @@ impl RateCounter {
 
     /// Refunds a budget's reserve after a call cost less than was taken from that reserve.
     ///
-    /// The refund is capped at `refunded_to_limit`, the amount that was refunded to the whole limit, in parts.
+    /// The refund is capped at `refunded_to_limit`, the amount that was refunded to the whole limit, in
+    /// parts.
     pub(crate) fn refund_reserve(
         &mut self,
         params: CounterParams,
@@ -154,8 +164,8 @@ impl RateCounter {
         }
     }
 
-    /// The end of the last window that would count a call granted now. `None` except for calendar windows, whose ends are known
-    /// in advance.
+    /// The end of the last window that would count a call granted now. `None` except for calendar windows,
+    /// whose ends are known in advance.
     pub(crate) fn counts_until(&self, params: CounterParams, now: Stamp) -> Option<WallTime> {
         match (self, params.kind) {
             (RateCounter::CalendarWindow(counter), LimitKind::FixedWindow(window)) => {

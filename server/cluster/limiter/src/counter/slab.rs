@@ -1,10 +1,11 @@
 //! A slab: a map with integer keys that reuses freed keys, smallest first.
 //!
-//! Keys are grouped into pages of 64. Each page has a bitmap of its occupied keys and a list of their values. The bitmaps make it
-//! fast to find the smallest free key, and each free key below the greatest occupied key costs only half a byte.
+//! Keys are grouped into pages of 64. Each page has a bitmap of its occupied keys and a list of their values.
+//! The bitmaps make it fast to find the smallest free key, and each free key below the greatest occupied key
+//! costs only half a byte.
 //!
-//! In the benchmark `acquire_and_release_a_slot` with 500 slots, this takes 8 % less time than a `BTreeMap` with a set of free
-//! keys.
+//! In the benchmark `acquire_and_release_a_slot` with 500 slots, this takes 8 % less time than a `BTreeMap`
+//! with a set of free keys.
 
 /// The number of keys in a page, one for each bit of its bitmap.
 const KEYS_PER_PAGE: usize = u64::BITS as usize;
@@ -50,7 +51,8 @@ impl<T> Slab<T> {
         })
     }
 
-    /// Returns the smallest free key, without occupying it. Also advances `first_gap`, to speed up the next search.
+    /// Returns the smallest free key, without occupying it. Also advances `first_gap`, to speed up the next
+    /// search.
     pub fn vacant_key(&mut self) -> u32 {
         let later = self.pages.iter().skip(self.first_gap);
         self.first_gap += later.take_while(|page| page.taken == u64::MAX).count();
@@ -135,8 +137,8 @@ fn bit(key: u32) -> u64 {
     1 << (key % u64::BITS)
 }
 
-/// Frees memory if a list uses less than an eighth of its capacity. Some spare capacity stays, so that a list that is repeatedly
-/// filled and emptied does not allocate each time.
+/// Frees memory if a list uses less than an eighth of its capacity. Some spare capacity stays, so that a list
+/// that is repeatedly filled and emptied does not allocate each time.
 fn shrink<T>(list: &mut Vec<T>) {
     if list.capacity() > 8 && list.len() < list.capacity() / 8 {
         list.shrink_to(2 * list.len());

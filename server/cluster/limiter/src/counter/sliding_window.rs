@@ -1,27 +1,29 @@
-//! Sliding window: limits the amount in every time interval of a given length. Below, `tolerance` is the resource's dispatch
-//! tolerance: the longest time from a grant until its call reaches the vendor.
+//! Sliding window: limits the amount in every time interval of a given length. Below, `tolerance` is the
+//! resource's dispatch tolerance: the longest time from a grant until its call reaches the vendor.
 //!
-//! **Guarantee:** at most `amount` arrives in *any* interval of length `period`, provided that each call arrives within
-//! `[grant, grant + tolerance]`.
+//! **Guarantee:** at most `amount` arrives in *any* interval of length `period`, provided that each call
+//! arrives within `[grant, grant + tolerance]`.
 //!
-//! Time is divided into sub-buckets of width w = `period / resolution`, rounded up. A call granted in sub-bucket k,
-//! `[k·w, (k+1)·w)`, counts until `(k+1)·w + period + tolerance`.
+//! Time is divided into sub-buckets of width w = `period / resolution`, rounded up. A call granted in
+//! sub-bucket k, `[k·w, (k+1)·w)`, counts until `(k+1)·w + period + tolerance`.
 //!
 //! *Proof.* Take any interval `[x, x + period]`. Of the calls that arrive in it, let the last grant be at g.
 //!
 //! 1. That call arrived at g or later, so `x ≥ g − period`.
 //! 2. Every other call arrived at x or later, so it was granted at `g − period − tolerance` or later.
-//! 3. Hence all these calls still counted at g, and the grant at g checked that their sum is at most the amount.
+//! 3. Hence all these calls still counted at g, and the grant at g checked that their sum is at most the
+//!    amount.
 //!
-//! A call that is known to have arrived by time e, for example because it ended then, counts until `e + period`, as if it had
-//! been granted at `e − tolerance`. The proof still holds: the call arrived at x or later, hence `e ≥ x ≥ g − period`, so it
-//! still counted at g. This also covers a call that arrived after its tolerance, if its end is reported while it still counts.
+//! A call that is known to have arrived by time e, for example because it ended then, counts until
+//! `e + period`, as if it had been granted at `e − tolerance`. The proof still holds: the call arrived at x
+//! or later, hence `e ≥ x ≥ g − period`, so it still counted at g. This also covers a call that arrived after
+//! its tolerance, if its end is reported while it still counts.
 //!
-//! The sum is updated incrementally, and later calls drop expired sub-buckets. An expired sub-bucket is kept for up to a quarter
-//! of the period, within the memory bound, so that the remaining amount that a vendor reports can be compared with our count at
-//! that time. Memory is bounded by `1.5 · resolution + 2` sub-buckets of 16 bytes, because the tolerance is less than half of the
-//! period. A call with a wider tolerance counts as if it had been granted that much later, which adds the sub-buckets of at most
-//! 3 s.
+//! The sum is updated incrementally, and later calls drop expired sub-buckets. An expired sub-bucket is kept
+//! for up to a quarter of the period, within the memory bound, so that the remaining amount that a vendor
+//! reports can be compared with our count at that time. Memory is bounded by `1.5 · resolution + 2`
+//! sub-buckets of 16 bytes, because the tolerance is less than half of the period. A call with a wider
+//! tolerance counts as if it had been granted that much later, which adds the sub-buckets of at most 3 s.
 
 use std::collections::VecDeque;
 
@@ -36,15 +38,15 @@ use crate::model::{ClusterTime, Nanos, SlidingWindow, Stamp};
 /// The state of a sliding window.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SlidingWindowCounter {
-    /// The sub-buckets (short time intervals with the amount granted in each), oldest first. A sub-bucket's *index* identifies
-    /// its time interval, whereas its *position* is its place in this list.
+    /// The sub-buckets (short time intervals with the amount granted in each), oldest first. A sub-bucket's
+    /// *index* identifies its time interval, whereas its *position* is its place in this list.
     #[n(0)]
     sub_buckets: VecDeque<SubBucket>,
     /// The total usage of all sub-buckets, including expired ones that are still kept.
     #[n(1)]
     sum: u128,
-    /// Whether expired sub-buckets are kept for a while, to compare our past usage with the remaining quota that the vendor
-    /// reports.
+    /// Whether expired sub-buckets are kept for a while, to compare our past usage with the remaining quota
+    /// that the vendor reports.
     #[cbor(n(2), default, skip_if = "std::ops::Not::not")]
     keeps_history: bool,
 }
@@ -54,8 +56,8 @@ pub struct SlidingWindowCounter {
 struct SubBucket {
     #[n(0)]
     index: u64,
-    /// The amount granted in this sub-bucket. Only later corrections of a call's cost can push it above the limit's amount, and
-    /// it would take 18 million of the largest corrections to reach `u64::MAX`.
+    /// The amount granted in this sub-bucket. Only later corrections of a call's cost can push it above the
+    /// limit's amount, and it would take 18 million of the largest corrections to reach `u64::MAX`.
     #[n(1)]
     used: u64,
 }
@@ -71,11 +73,12 @@ impl Params<'_> {
         at.0 / self.width_ns()
     }
 
-    /// How long the window may keep a sub-bucket as history after it has expired. Keeping it longer would use more
-    /// memory than is accounted for this limit.
+    /// How long the window may keep a sub-bucket as history after it has expired. Keeping it longer would use
+    /// more memory than is accounted for this limit.
     fn history_length(&self) -> Nanos {
         let quarter_period = self.window.period.0 / 4;
-        // The memory bound allows for half a period of extra sub-buckets, and the tolerance uses a part of that.
+        // The memory bound allows for half a period of extra sub-buckets, and the tolerance uses a part of
+        // that.
         let spare = (self.window.period.0 / 2).saturating_sub(self.tolerance.0);
         Nanos(quarter_period.min(spare))
     }
@@ -132,14 +135,14 @@ impl SlidingWindowCounter {
         self.drop_expired(params, kept_after_expiry, now);
     }
 
-    /// Makes the window keep its expired usage for a while from now on. That history is needed to compare our own count with the
-    /// remaining quota that the vendor reports.
+    /// Makes the window keep its expired usage for a while from now on. That history is needed to compare our
+    /// own count with the remaining quota that the vendor reports.
     pub(super) fn keep_history(&mut self) {
         self.keeps_history = true;
     }
 
-    /// The amount of usage that left the sliding window between the times `then` and `now`. The result may be too low if the
-    /// window's history does not reach back to `then`.
+    /// The amount of usage that left the sliding window between the times `then` and `now`. The result may be
+    /// too low if the window's history does not reach back to `then`.
     pub(super) fn expired_between(&self, params: Params<'_>, then: ClusterTime, now: ClusterTime) -> u128 {
         let mut expired = 0;
         for sub in &self.sub_buckets {
@@ -159,7 +162,8 @@ impl SlidingWindowCounter {
         now.since(then) <= params.history_length()
     }
 
-    /// Counts all existing debits for longer, by the duration `late`, because their calls may reach the vendor that much later.
+    /// Counts all existing debits for longer, by the duration `late`, because their calls may reach the
+    /// vendor that much later.
     pub(super) fn count_longer(&mut self, params: Params<'_>, late: Nanos) {
         let index_shift = late.0.div_ceil(params.width_ns());
         for sub in &mut self.sub_buckets {
@@ -179,7 +183,8 @@ impl SlidingWindowCounter {
         }
     }
 
-    /// Adds `amount` to sub-bucket `index`, or to the newest sub-bucket if that is newer. Returns the index that was used.
+    /// Adds `amount` to sub-bucket `index`, or to the newest sub-bucket if that is newer. Returns the index
+    /// that was used.
     fn add_to_newest(&mut self, index: u64, amount: u64) -> u64 {
         if self.sub_buckets.back().is_none_or(|newest| newest.index < index) {
             self.sub_buckets.push_back(SubBucket { index, used: 0 });
@@ -204,8 +209,9 @@ impl SlidingWindowCounter {
         DebitPosition::Sliding { width_ns: params.width_ns(), index }
     }
 
-    /// Records that a call has ended, and reached the vendor no later than `arrived_by`. `debit_position` and `amount` describe
-    /// its debit. Unless the debit has already expired, it now expires one period after `arrived_by`.
+    /// Records that a call has ended, and reached the vendor no later than `arrived_by`. `debit_position` and
+    /// `amount` describe its debit. Unless the debit has already expired, it now expires one period after
+    /// `arrived_by`.
     pub(super) fn note_end(
         &mut self,
         params: Params<'_>,
@@ -222,8 +228,9 @@ impl SlidingWindowCounter {
         }
         let Some(position) = self.position(index) else { return };
 
-        // Find the sub-bucket that expires one period after `arrived_by`. Treat an arrival more than a period ago as
-        // exactly a period ago: the debit then expires anyway, and older sub-buckets would only waste memory.
+        // Find the sub-bucket that expires one period after `arrived_by`. Treat an arrival more than a period
+        // ago as exactly a period ago: the debit then expires anyway, and older sub-buckets would only waste
+        // memory.
         let arrival = arrived_by.max(now - params.window.period);
         let new_index = params.index_of(arrival - params.tolerance);
         let moved = self.shrink(position, amount);
@@ -294,8 +301,8 @@ impl Counter for SlidingWindowCounter {
 
     fn refund(&mut self, params: Params<'_>, debit_position: DebitPosition, surplus: u64, _: Stamp) {
         let DebitPosition::Sliding { width_ns, index } = debit_position else { return };
-        // Refund nothing if the limit's period or resolution has changed the width of the sub-buckets since the debit. The
-        // debit's `index` then no longer identifies its sub-bucket.
+        // Refund nothing if the limit's period or resolution has changed the width of the sub-buckets since
+        // the debit. The debit's `index` then no longer identifies its sub-bucket.
         if width_ns != params.width_ns() {
             return;
         }
@@ -312,7 +319,8 @@ impl Counter for SlidingWindowCounter {
     ) -> DebitPosition {
         match debit_position {
             DebitPosition::Sliding { width_ns, index } if width_ns == params.width_ns() => {
-                // A sub-bucket that was dropped has expired, so the extra amount would no longer count either.
+                // A sub-bucket that was dropped has expired, so the extra amount would no longer count
+                // either.
                 if let Some(position) = self.position(index) {
                     self.grow(position, extra);
                 }
@@ -336,8 +344,9 @@ impl Counter for SlidingWindowCounter {
         newest.map_or(Nanos::ZERO, |sub| params.counts_until(sub.index).since(now.cluster))
     }
 
-    /// Adapts the counter to a changed limit, and keeps all usage that has not expired. If the sub-buckets get a new width, the
-    /// usage of each old sub-bucket is treated as granted at that sub-bucket's end, or now if that is earlier.
+    /// Adapts the counter to a changed limit, and keeps all usage that has not expired. If the sub-buckets
+    /// get a new width, the usage of each old sub-bucket is treated as granted at that sub-bucket's end, or
+    /// now if that is earlier.
     fn carry_over(&self, old: Params<'_>, new: Params<'_>, now: Stamp) -> Self {
         let mut unexpired = self.clone();
         unexpired.drop_expired(old, Nanos::ZERO, now.cluster);
@@ -363,7 +372,8 @@ mod tests {
         let params = WindowParams { window: &window, tolerance: Nanos::from_secs(1) };
         let at = |second| Stamp::default().after(Nanos::from_secs(second));
         let mut counter = SlidingWindowCounter::default();
-        // Grant one call per second for 100 s. Each call ends 100 s after its grant, which moves it to a new sub-bucket.
+        // Grant one call per second for 100 s. Each call ends 100 s after its grant, which moves it to a new
+        // sub-bucket.
         let debit_positions: Vec<_> = (10..110).map(|second| counter.debit(params, 1, at(second))).collect();
         for (debit_position, second) in debit_positions.into_iter().zip(110..) {
             counter.note_end(params, debit_position, 1, at(second).cluster, at(second).cluster);

@@ -1,15 +1,17 @@
-//! Concurrency: a number of slots, held under leases. A slot whose lease has run out is *reclaimed*: freed without a release.
+//! Concurrency: a number of slots, held under leases. A slot whose lease has run out is *reclaimed*: freed
+//! without a release.
 //!
-//! **Guarantee:** nothing is granted while `slots` or more slots count against the limit. A slot counts from `counts_after` after
-//! its grant until it is released or reclaimed. Usually `counts_after` is zero, so at most `slots` are held at any instant.
-//! Otherwise more may be held, which models a vendor that counts only long-running calls.
+//! **Guarantee:** nothing is granted while `slots` or more slots count against the limit. A slot counts from
+//! `counts_after` after its grant until it is released or reclaimed. Usually `counts_after` is zero, so at
+//! most `slots` are held at any instant. Otherwise more may be held, which models a vendor that counts only
+//! long-running calls.
 //!
-//! A new slot gets the smallest free index. Only its holder can extend or free it: every change names the permit, so a permit
-//! whose slot was reclaimed cannot affect the next holder.
+//! A new slot gets the smallest free index. Only its holder can extend or free it: every change names the
+//! permit, so a permit whose slot was reclaimed cannot affect the next holder.
 //!
-//! Operations take O(log n) in the number of held slots, with two exceptions: [`Slots::earliest`] iterates over the slots that
-//! must end first, and the search for a free index skips over full pages of 64. A clone copies all slots, which takes a few
-//! milliseconds for the maximum of 100,000.
+//! Operations take O(log n) in the number of held slots, with two exceptions: [`Slots::earliest`] iterates
+//! over the slots that must end first, and the search for a free index skips over full pages of 64. A clone
+//! copies all slots, which takes a few milliseconds for the maximum of 100,000.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,30 +20,31 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 use super::slab::Slab;
 use crate::model::{ClusterTime, Concurrency, Nanos, PermitId};
 
-/// The slots of one concurrency limit for one key, consumer or subject, or for the whole resource. Callers must pass times that
-/// never go backwards.
+/// The slots of one concurrency limit for one key, consumer or subject, or for the whole resource. Callers
+/// must pass times that never go backwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Slots {
     /// The holder of each held slot, by slot index.
     held: Slab<SlotHolder>,
     /// The indices of the held slots, sorted by the time at which they are reclaimed.
     by_reclaim: BTreeSet<(ClusterTime, u32)>,
-    /// The indices of the held slots whose `counts` flag is not set, sorted by grant time. The flag is set lazily, so the oldest
-    /// of them may already count against the limit.
+    /// The indices of the held slots whose `counts` flag is not set, sorted by grant time. The flag is set
+    /// lazily, so the oldest of them may already count against the limit.
     pending: BTreeSet<(ClusterTime, u32)>,
 }
 
 /// The holder of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SlotHolder {
-    /// The permit that holds the slot. Its id also serves as a fencing number, which increases with each new holder of the slot.
+    /// The permit that holds the slot. Its id also serves as a fencing number, which increases with each new
+    /// holder of the slot.
     #[n(0)]
     pub permit: PermitId,
     /// When the slot was granted.
     #[n(1)]
     pub granted_at: ClusterTime,
-    /// When the slot is reclaimed unless its lease is renewed: the end of the lease, plus the limit's `grace` and `quarantine`
-    /// times.
+    /// When the slot is reclaimed unless its lease is renewed: the end of the lease, plus the limit's `grace`
+    /// and `quarantine` times.
     #[n(2)]
     pub reclaim_at: ClusterTime,
     /// Set once the slot is known to have been held for `counts_after`, so that it counts against the limit.
@@ -66,17 +69,18 @@ impl SlotHolder {
 }
 
 impl Slots {
-    /// The earliest moment, not before `from`, at which another slot can be granted, assuming that no slot is released, extended
-    /// or added. Returns `from` if there is room now, and `None` if the limit has no slots at all.
+    /// The earliest moment, not before `from`, at which another slot can be granted, assuming that no slot is
+    /// released, extended or added. Returns `from` if there is room now, and `None` if the limit has no slots
+    /// at all.
     pub fn earliest(&self, limit: &Concurrency, from: ClusterTime) -> Option<ClusterTime> {
         let max_slots = u64::from(limit.slots);
         let mut counting = self.counting(limit, from);
         if counting < max_slots {
             return Some(from);
         }
-        // The limit is full. Step through the times at which leases expire, until the count drops below the limit. The count can
-        // also rise on the way, because a slot starts to count only once it has been held for `counts_after`.
-        // Both iterators start after `from`, and advance together in time order.
+        // The limit is full. Step through the times at which leases expire, until the count drops below the
+        // limit. The count can also rise on the way, because a slot starts to count only once it has been
+        // held for `counts_after`. Both iterators start after `from`, and advance together in time order.
         let mut pending = self.pending().skip_while(|held| held.counts_from(limit) <= from).peekable();
         let mut reclaims = self.by_reclaim.range((from + Nanos(1), 0)..).peekable();
         while let Some(&&(reclaim_time, _)) = reclaims.peek() {
@@ -97,8 +101,9 @@ impl Slots {
         None
     }
 
-    /// Assigns the smallest free slot to `permit` until `reclaim_at`, and returns its index. Does not check for room: call
-    /// [`earliest`](Self::earliest) first. An expired slot is free only once it is [reclaimed](Self::reclaim).
+    /// Assigns the smallest free slot to `permit` until `reclaim_at`, and returns its index. Does not check
+    /// for room: call [`earliest`](Self::earliest) first. An expired slot is free only once it is
+    /// [reclaimed](Self::reclaim).
     pub fn hold(
         &mut self,
         limit: &Concurrency,
@@ -113,7 +118,8 @@ impl Slots {
         index
     }
 
-    /// Changes when a slot is reclaimed. Returns false, and changes nothing, if `permit` no longer holds the slot.
+    /// Changes when a slot is reclaimed. Returns false, and changes nothing, if `permit` no longer holds the
+    /// slot.
     pub fn set_reclaim_at(&mut self, index: u32, permit: PermitId, reclaim_at: ClusterTime) -> bool {
         let Some(held) = self.held.get_mut(index).filter(|held| held.permit == permit) else { return false };
         let old_reclaim_at = std::mem::replace(&mut held.reclaim_at, reclaim_at);
@@ -185,8 +191,8 @@ impl Slots {
         counting
     }
 
-    /// The number of slots that can still be granted. It can be negative after the limit was lowered, or after held slots reached
-    /// the age `counts_after` and began to count against the limit.
+    /// The number of slots that can still be granted. It can be negative after the limit was lowered, or
+    /// after held slots reached the age `counts_after` and began to count against the limit.
     pub fn available(&self, limit: &Concurrency, now: ClusterTime) -> i64 {
         i64::from(limit.slots).saturating_sub_unsigned(self.counting(limit, now))
     }
@@ -196,8 +202,8 @@ impl Slots {
         self.by_reclaim.last().map_or(Nanos::ZERO, |(at, _)| at.since(now))
     }
 
-    /// Recomputes which held slots count against the limit after the limit's parameters have changed. Reclaim times stay
-    /// unchanged.
+    /// Recomputes which held slots count against the limit after the limit's parameters have changed. Reclaim
+    /// times stay unchanged.
     pub fn carry_over(&mut self, limit: &Concurrency, now: ClusterTime) {
         let counts = |held: &SlotHolder| held.granted_at + limit.counts_after <= now;
         let held = self.held().map(|(index, held)| (index, SlotHolder { counts: counts(held), ..*held }));
@@ -208,8 +214,8 @@ impl Slots {
         self.pending.iter().filter_map(|(_, index)| self.get(*index))
     }
 
-    /// Flags the slots that have now been held for `counts_after`, and so count against the limit. Later operations then need not
-    /// iterate over them.
+    /// Flags the slots that have now been held for `counts_after`, and so count against the limit. Later
+    /// operations then need not iterate over them.
     fn mark_counting(&mut self, limit: &Concurrency, now: ClusterTime) {
         while let Some(&(granted_at, index)) = self.pending.first()
             && granted_at + limit.counts_after <= now

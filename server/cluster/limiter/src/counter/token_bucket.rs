@@ -2,29 +2,31 @@
 //!
 //! **Guarantee:** in any interval T it grants at most `capacity + T · refill_amount / refill_period`.
 //!
-//! The state is `spent`, the amount that is missing from a full bucket. It is scaled so that one token is P = `refill_period` (in
-//! ns) *parts* and each nanosecond refills `refill_amount` parts, which avoids all division and rounding. A grant of cost c
-//! requires `spent + c · P ≤ capacity · P`.
+//! The state is `spent`, the amount that is missing from a full bucket. It is scaled so that one token is P =
+//! `refill_period` (in ns) *parts* and each nanosecond refills `refill_amount` parts, which avoids all
+//! division and rounding. A grant of cost c requires `spent + c · P ≤ capacity · P`.
 //!
-//! *Proof.* Let c₁…cₙ be granted at t₁ ≤ … ≤ tₙ. Between grants `spent` falls by at most `refill_amount` a nanosecond
-//! and never below zero, so just after the last grant `spent ≥ Σ cᵢ · P − (tₙ − t₁) · refill_amount`; and it is at most
-//! `capacity · P`, because the last grant was let through. A refund never takes `spent` below what it would
-//! be without that debit (see `dips.rs`), so the same holds of the grants that remain.
+//! *Proof.* Let c₁…cₙ be granted at t₁ ≤ … ≤ tₙ. Between grants `spent` falls by at most `refill_amount` a
+//! nanosecond and never below zero, so just after the last grant
+//! `spent ≥ Σ cᵢ · P − (tₙ − t₁) · refill_amount`; and it is at most `capacity · P`, because the last grant
+//! was let through. A refund never takes `spent` below what it would be without that debit (see `dips.rs`),
+//! so the same holds of the grants that remain.
 //!
-//! **Late calls.** A call reaches the vendor up to the dispatch tolerance D after its grant, so calls granted in the last D can
-//! arrive together with the next calls. The bucket therefore keeps back the refill of the last D: after a burst, refill becomes
-//! usable only D later. The calls that *arrive* in any interval T are then also bounded by the capacity plus the refill of T.
+//! **Late calls.** A call reaches the vendor up to the dispatch tolerance D after its grant, so calls granted
+//! in the last D can arrive together with the next calls. The bucket therefore keeps back the refill of the
+//! last D: after a burst, refill becomes usable only D later. The calls that *arrive* in any interval T are
+//! then also bounded by the capacity plus the refill of T.
 //!
 //! *Proof.* For a grant at t, let b be `spent` at t − D, and g the amount granted since.
 //!
-//! 1. The grants up to t that arrive in an interval T were made in an interval of T + D, so they are at most b + g plus the
-//!    refill of T. So it is enough to keep b + g within the capacity.
+//! 1. The grants up to t that arrive in an interval T were made in an interval of T + D, so they are at most
+//!    b + g plus the refill of T. So it is enough to keep b + g within the capacity.
 //! 2. b + g equals `spent` at t plus the refill since t − D.
-//! 3. That refill is at most the refill of a whole D (`kept_back`), and at most the total refill since the bucket was last full
-//!    for D (`refilled`). `in_use` adds the smaller of the two to `spent`.
+//! 3. That refill is at most the refill of a whole D (`kept_back`), and at most the total refill since the
+//!    bucket was last full for D (`refilled`). `in_use` adds the smaller of the two to `spent`.
 //!
-//! The amount kept back is the *safety margin*. It is at most half of the capacity, because a small bucket would otherwise lose
-//! some of its rate.
+//! The amount kept back is the *safety margin*. It is at most half of the capacity, because a small bucket
+//! would otherwise lose some of its rate.
 
 use minicbor::{Decode, Encode};
 
@@ -39,14 +41,14 @@ use crate::model::{ClusterTime, Nanos, Stamp, TokenBucket};
 /// The state of a token bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TokenBucketCounter {
-    /// The amount that is missing from a full bucket at time `at`, in parts. Exceeds the capacity if the bucket is
-    /// overdrawn.
+    /// The amount that is missing from a full bucket at time `at`, in parts. Exceeds the capacity if the
+    /// bucket is overdrawn.
     #[n(0)]
     spent: u128,
     #[n(1)]
     at: ClusterTime,
-    /// When this counter was created. A debit from before this time cannot be refunded: it was made on an earlier counter, which
-    /// was deleted once its bucket had refilled completely.
+    /// When this counter was created. A debit from before this time cannot be refunded: it was made on an
+    /// earlier counter, which was deleted once its bucket had refilled completely.
     #[n(2)]
     created_at: ClusterTime,
     /// The number of debits so far, which is also the number of the next debit.
@@ -55,8 +57,9 @@ pub struct TokenBucketCounter {
     /// The moments at which the bucket was closest to full, which cap the refunds of earlier debits.
     #[n(4)]
     dips: Dips,
-    /// The amount refilled since the bucket was last at rest, meaning full for a whole dispatch tolerance. It caps the safety
-    /// margin. `None` if the bucket keeps no margin, as when budgets reserve shares of it: see `expect_late_calls`.
+    /// The amount refilled since the bucket was last at rest, meaning full for a whole dispatch tolerance. It
+    /// caps the safety margin. `None` if the bucket keeps no margin, as when budgets reserve shares of it:
+    /// see `expect_late_calls`.
     #[n(5)]
     refilled: Option<u128>,
     /// The most by which the tolerance of a call was widened since the bucket was last at rest.
@@ -72,7 +75,8 @@ pub(super) struct Params<'a> {
 }
 
 impl Params<'_> {
-    /// The whole safety margin, in parts: the refill of one dispatch tolerance, but at most half of the capacity.
+    /// The whole safety margin, in parts: the refill of one dispatch tolerance, but at most half of the
+    /// capacity.
     fn kept_back(self) -> u128 {
         refill_within(self.bucket, self.tolerance).min(self.half_capacity())
     }
@@ -109,15 +113,17 @@ impl TokenBucketCounter {
         self.refilled.is_some()
     }
 
-    /// The capacity that cannot be granted at `now`, in parts. It is the amount spent, plus a safety margin for
-    /// calls that may still be on their way to the vendor. Assumes no further debits before `now`.
+    /// The capacity that cannot be granted at `now`, in parts. It is the amount spent, plus a safety margin
+    /// for calls that may still be on their way to the vendor. Assumes no further debits before `now`.
     fn in_use(&self, params: Params, now: ClusterTime) -> u128 {
-        // The margin only withholds tokens that were refilled, so a bucket that was at rest can grant its whole capacity at once.
+        // The margin only withholds tokens that were refilled, so a bucket that was at rest can grant its
+        // whole capacity at once.
         let spent_without_refill = self.spent.saturating_add(self.refilled.unwrap_or(0));
         self.spent_with_margin(params, now).min(spent_without_refill)
     }
 
-    /// The amount spent plus the whole safety margin, minus the refill since the last change. It falls at the refill rate.
+    /// The amount spent plus the whole safety margin, minus the refill since the last change. It falls at the
+    /// refill rate.
     fn spent_with_margin(&self, params: Params, now: ClusterTime) -> u128 {
         let tolerance = params.tolerance + self.widened_by.unwrap_or_default();
         let kept_back = if self.keeps_margin() { Params { tolerance, ..params }.kept_back() } else { 0 };
@@ -143,8 +149,9 @@ impl TokenBucketCounter {
         capacity - i128::try_from(self.spent_at(bucket, now)).unwrap_or(i128::MAX)
     }
 
-    /// Estimates how many tokens the vendor's own bucket held at the time `now - ago`, assuming that nobody else uses the
-    /// account. Unlike `available`, it subtracts no safety margin for calls that are still on their way to the vendor.
+    /// Estimates how many tokens the vendor's own bucket held at the time `now - ago`, assuming that nobody
+    /// else uses the account. Unlike `available`, it subtracts no safety margin for calls that are still on
+    /// their way to the vendor.
     pub(super) fn tokens_at_vendor(&self, bucket: &TokenBucket, ago: Nanos, now: ClusterTime) -> i64 {
         let period = bucket.refill_period.as_nanos();
         let tokens_gained = refill_within(bucket, ago).div_ceil(u128::from(period.max(1)));
@@ -217,7 +224,8 @@ impl Counter for TokenBucketCounter {
     }
 
     fn debit(&mut self, params: Params, amount: u64, now: Stamp) -> DebitPosition {
-        // If the bucket is full and withholds nothing for earlier calls, restart `refilled` from zero after this debit.
+        // If the bucket is full and withholds nothing for earlier calls, restart `refilled` from zero after
+        // this debit.
         let was_at_rest = self.in_use(params, now.cluster) == 0;
         let parts = scaled(amount, params.bucket.refill_period);
         let position = self.debit_parts(params.bucket, parts, now.cluster);
@@ -256,15 +264,16 @@ impl Counter for TokenBucketCounter {
         }
     }
 
-    /// Adapts the counter to a changed limit. The bucket keeps the tokens that it has, up to the new capacity. A larger capacity
-    /// adds no tokens immediately: the extra room fills at the refill rate.
+    /// Adapts the counter to a changed limit. The bucket keeps the tokens that it has, up to the new
+    /// capacity. A larger capacity adds no tokens immediately: the extra room fills at the refill rate.
     fn carry_over(&self, old: Params, new: Params, now: Stamp) -> Self {
         let old = old.bucket;
         let new = new.bucket;
         let old_period = old.refill_period.as_nanos();
         let new_period = new.refill_period.as_nanos();
 
-        // Convert `spent` to the new unit, and add the change of the capacity, so that the number of tokens stays the same.
+        // Convert `spent` to the new unit, and add the change of the capacity, so that the number of tokens
+        // stays the same.
         let old_spent = self.spent_at(old, now.cluster);
         let spent = rescale_up(old_spent, new_period, old_period)
             .saturating_add(scaled(new.capacity, new.refill_period))

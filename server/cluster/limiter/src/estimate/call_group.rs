@@ -1,6 +1,7 @@
 //! A group of identical calls in an estimate, and its progress in the simulation.
 //!
-//! To estimate how long planned work takes, `simulation.rs` grants its calls on a copy of the limiter, in simulated time.
+//! To estimate how long planned work takes, `simulation.rs` grants its calls on a copy of the limiter, in
+//! simulated time.
 
 use std::cmp::Ordering;
 
@@ -10,7 +11,8 @@ use crate::model::{
     StepEstimate,
 };
 
-/// A group of identical calls to simulate: one step of the planned work, or the waiting requests of one consumer.
+/// A group of identical calls to simulate: one step of the planned work, or the waiting requests of one
+/// consumer.
 pub(super) struct CallGroup {
     /// The request for a single call.
     pub call: Acquire,
@@ -20,13 +22,13 @@ pub(super) struct CallGroup {
     pub granted: u64,
     /// How many calls the simulation grants together as one request (a chunk).
     pub chunk_size: u64,
-    /// How many calls run one after another in each slot. The simulation may grant more calls in one request than a concurrency
-    /// limit has slots, so the calls reuse the slots.
+    /// How many calls run one after another in each slot. The simulation may grant more calls in one request
+    /// than a concurrency limit has slots, so the calls reuse the slots.
     pub calls_per_slot: u64,
     /// The concurrency limits in which each call needs a slot, as indexes into the simulation's `pools`.
     pub pools: Vec<usize>,
-    /// The simulated time at which the calls granted so far are done. A call that holds a slot is done when it returns. Any other
-    /// call counts as done as soon as it may start.
+    /// The simulated time at which the calls granted so far are done. A call that holds a slot is done when
+    /// it returns. Any other call counts as done as soon as it may start.
     pub ends_at: ClusterTime,
     /// Set once the simulation finds that the calls can never all be granted.
     pub impossible: Option<Impossible>,
@@ -51,8 +53,8 @@ pub(super) struct Impossible {
 }
 
 impl Bottleneck {
-    /// The cause of the denial: a limit, or a group of calls that the vendor refused. `None` if the whole key or resource is
-    /// blocked.
+    /// The cause of the denial: a limit, or a group of calls that the vendor refused. `None` if the whole key
+    /// or resource is blocked.
     pub fn of(denial: &Denial) -> Option<Bottleneck> {
         if let DenialReason::Paused { calls: Some(calls), .. }
         | DenialReason::Paced { calls: Some(calls), .. } = &denial.reason
@@ -104,8 +106,8 @@ impl CallGroup {
         calls.div_ceil(self.calls_per_slot).max(1)
     }
 
-    /// The largest number of calls that the simulation can merge into one permit request, without its total cost or any of its
-    /// amounts exceeding `MAX_AMOUNT`.
+    /// The largest number of calls that the simulation can merge into one permit request, without its total
+    /// cost or any of its amounts exceeding `MAX_AMOUNT`.
     pub fn max_chunk_size(&self) -> u64 {
         let largest_amount = self.call.amounts.values().chain([&self.call.cost]).max();
         MAX_AMOUNT / largest_amount.copied().unwrap_or(1).max(1)
@@ -137,8 +139,8 @@ impl CallGroup {
         own_progress.cmp(&other_progress)
     }
 
-    /// Estimates when all calls will be done, assuming that they continue at the average rate simulated so far. Used when
-    /// simulating the rest would take too many steps.
+    /// Estimates when all calls will be done, assuming that they continue at the average rate simulated so
+    /// far. Used when simulating the rest would take too many steps.
     pub fn extrapolate(&mut self, began: Stamp, now: Stamp) {
         let elapsed_nanos = u128::from(now.cluster.since(began.cluster).as_nanos());
         let total_nanos = (elapsed_nanos * u128::from(self.calls)).checked_div(u128::from(self.granted));
@@ -148,8 +150,9 @@ impl CallGroup {
         self.ends_at = began.cluster + Nanos(total_nanos);
     }
 
-    /// Converts the simulated group into the estimate for its step, which names the limit that delayed it most. `began` is the
-    /// start of the simulation, and `waiting_ahead` is the number of requests that were already queued.
+    /// Converts the simulated group into the estimate for its step, which names the limit that delayed it
+    /// most. `began` is the start of the simulation, and `waiting_ahead` is the number of requests that were
+    /// already queued.
     pub fn into_estimate(
         self,
         began: Stamp,

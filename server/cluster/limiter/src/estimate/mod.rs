@@ -1,13 +1,16 @@
-//! Estimates how long work would take by simulating it. The calls are applied to a copy of their resource by the limiter's own
-//! code, and time jumps to the next moment at which a call can be granted. So limits, scopes, keys, calendars, current use,
-//! pauses, budgets and schedules count exactly as they do for real, and no rule is written twice.
+//! Estimates how long work would take by simulating it. The calls are applied to a copy of their resource by
+//! the limiter's own code, and time jumps to the next moment at which a call can be granted. So limits,
+//! scopes, keys, calendars, current use, pauses, budgets and schedules count exactly as they do for real, and
+//! no rule is written twice.
 //!
-//! To stay cheap for any number of calls, they are granted in chunks (`simulation.rs`), and a limit whose window would pass
-//! thousands of times is scaled up in both period and amount (`scaling.rs`). The result is exact for up to [`CHUNKS`] calls and
-//! windows. Beyond that it is off by about 1 %, or by several percent if several limits delay the calls in turn. Each key rounds
-//! its part of the work to a whole chunk or scaled window, which adds up to 0.1 % per key.
+//! To stay cheap for any number of calls, they are granted in chunks (`simulation.rs`), and a limit whose
+//! window would pass thousands of times is scaled up in both period and amount (`scaling.rs`). The result is
+//! exact for up to [`CHUNKS`] calls and windows. Beyond that it is off by about 1 %, or by several percent if
+//! several limits delay the calls in turn. Each key rounds its part of the work to a whole chunk or scaled
+//! window, which adds up to 0.1 % per key.
 //!
-//! The *work* is a list of *steps*, each a number of identical calls to one resource. The estimate assumes that:
+//! The *work* is a list of *steps*, each a number of identical calls to one resource. The estimate assumes
+//! that:
 //!
 //! * no other client acquires permits;
 //! * requests that already wait are like those of the first step on their resource;
@@ -36,21 +39,23 @@ use crate::{
     },
 };
 
-/// The number of chunks into which the planned calls to one resource are divided. Each chunk is simulated as one request.
+/// The number of chunks into which the planned calls to one resource are divided. Each chunk is simulated as
+/// one request.
 const CHUNKS: u64 = 2000;
 
-/// How far into the future an estimate looks. It equals the longest period that a limit can have. Looking further is pointless,
-/// because quotas and calendars will have changed by then.
+/// How far into the future an estimate looks. It equals the longest period that a limit can have. Looking
+/// further is pointless, because quotas and calendars will have changed by then.
 pub const HORIZON: Nanos = Nanos::from_secs(400 * 24 * 3600);
 
 impl Limiter {
-    /// Estimates how long the work would take if it began at `stamp`, behind the requests that already wait (`ahead`). Does not
-    /// change the state.
+    /// Estimates how long the work would take if it began at `stamp`, behind the requests that already wait
+    /// (`ahead`). Does not change the state.
     ///
     /// # Errors
     ///
-    /// Fails if a resource does not exist, or a step is invalid for it, such as with an unknown key or dimension or a missing
-    /// consumer. A call that is too large for a limit is not an error: the estimate marks its step as impossible.
+    /// Fails if a resource does not exist, or a step is invalid for it, such as with an unknown key or
+    /// dimension or a missing consumer. A call that is too large for a limit is not an error: the estimate
+    /// marks its step as impossible.
     pub fn estimate(
         &self,
         stamp: Stamp,
@@ -67,7 +72,8 @@ impl Limiter {
                 let step = u32::try_from(step_indexes[0]).unwrap_or(u32::MAX);
                 return Err(WorkRejection { step, rejection: CommandError::ResourceNotFound });
             };
-            // Store the resource in a copy of the limiter, because it may be an instance that its template has not created yet.
+            // Store the resource in a copy of the limiter, because it may be an instance that its template
+            // has not created yet.
             let mut copy = self.clone();
             copy.store_resource(state.into_owned());
             copy.estimate_resource(work, &step_indexes, &waiting, now, &mut steps)?;
@@ -125,8 +131,9 @@ impl Limiter {
         Ok(CallGroup { impossible, ..CallGroup::new(call, step.calls, step.call_duration) })
     }
 
-    /// Returns the reason if a single call of this step of the planned work could never be granted. To distinguish an oversized
-    /// call from an invalid one, it also tries the same call with the minimum cost and amounts.
+    /// Returns the reason if a single call of this step of the planned work could never be granted. To
+    /// distinguish an oversized call from an invalid one, it also tries the same call with the minimum cost
+    /// and amounts.
     fn why_never_granted(
         &self,
         work: &Work,
@@ -154,8 +161,9 @@ impl Limiter {
     }
 }
 
-/// Whether a validation error means that the consumer can never get a permit, because other budgets have reserved the whole
-/// limit. The same field is also blamed if the work names no consumer, which is an ordinary error.
+/// Whether a validation error means that the consumer can never get a permit, because other budgets have
+/// reserved the whole limit. The same field is also blamed if the work names no consumer, which is an
+/// ordinary error.
 fn is_reserved_for_others(violation: &Violation, work: &Work) -> bool {
     violation.field == "consumer" && !work.consumer.is_empty()
 }
@@ -184,7 +192,8 @@ fn distinct_resources(work: &Work) -> Vec<&ResourceName> {
     names
 }
 
-/// Combines the estimates of the steps. The first impossible step decides the result, or else the first of the longest steps.
+/// Combines the estimates of the steps. The first impossible step decides the result, or else the first of
+/// the longest steps.
 fn combine_steps(steps: Vec<StepEstimate>, now: Stamp) -> WorkEstimate {
     let impossible = steps.iter().position(|step| step.impossible.is_some());
     // Reverse the steps, because `max_by_key` returns the last of equal maxima.

@@ -1,12 +1,14 @@
-//! Simulates a planned job (the *work*) on a copy of its resource, so that `Limiter::estimate` can say how long the job takes.
+//! Simulates a planned job (the *work*) on a copy of its resource, so that `Limiter::estimate` can say how
+//! long the job takes.
 //!
-//! To save steps, the calls of a `CallGroup` are granted in *chunks*: many calls that are merged
-//! into one permit request. The copy's limits are *scaled* so that a chunk fits: 10 calls per second may become 1,000 calls per
-//! 100 seconds, which is the same sustained rate (`scaling.rs`).
+//! To save steps, the calls of a `CallGroup` are granted in *chunks*: many calls that are merged into one
+//! permit request. The copy's limits are *scaled* so that a chunk fits: 10 calls per second may become 1,000
+//! calls per 100 seconds, which is the same sustained rate (`scaling.rs`).
 //!
-//! At each moment as many calls as possible are granted, starting with the groups that are furthest behind. When no call fits,
-//! time jumps to the first moment at which some group's chunk fits. That is accurate if limits free their capacity evenly. If
-//! part of a chunk fits much sooner than the rest, time jumps to that part instead (`wait.rs`).
+//! At each moment as many calls as possible are granted, starting with the groups that are furthest behind.
+//! When no call fits, time jumps to the first moment at which some group's chunk fits. That is accurate if
+//! limits free their capacity evenly. If part of a chunk fits much sooner than the rest, time jumps to that
+//! part instead (`wait.rs`).
 
 use super::{
     CHUNKS, HORIZON,
@@ -22,8 +24,9 @@ use crate::{
     state::{Permits, ResourceState, Shared},
 };
 
-/// The maximum number of simulation steps (grants and time jumps), after which the rest of the work is extrapolated. Most work
-/// needs two or three steps per chunk of calls. Only limits that rarely have room at the same time need more.
+/// The maximum number of simulation steps (grants and time jumps), after which the rest of the work is
+/// extrapolated. Most work needs two or three steps per chunk of calls. Only limits that rarely have room at
+/// the same time need more.
 const STEPS_MAX: u64 = 10 * CHUNKS;
 
 /// The simulation of the work on one resource.
@@ -37,7 +40,8 @@ pub(super) struct Simulation<'a> {
     consumer: &'a Label,
     /// The number of subjects (end users or mailboxes, for example) over which the calls are spread.
     subjects: u64,
-    /// The slots of the concurrency limits. They are tracked here, and `scaled_limiter` enforces only the rate limits.
+    /// The slots of the concurrency limits. They are tracked here, and `scaled_limiter` enforces only the
+    /// rate limits.
     pub pools: Vec<SlotPool>,
     began: Stamp,
     pub now: Stamp,
@@ -90,7 +94,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// How long after the start the first call of each group can be granted under the unscaled limits. `None` if it never can.
+    /// How long after the start the first call of each group can be granted under the unscaled limits. `None`
+    /// if it never can.
     pub fn first_call_waits(&mut self, groups: &mut [CallGroup]) -> Vec<Option<Nanos>> {
         // Pass no groups, so that there is no work for which the limits would be scaled up.
         self.install_scaled_limits(&mut []);
@@ -114,8 +119,8 @@ impl<'a> Simulation<'a> {
             self.assign_pools(group);
             self.fit_chunk_to_slots(group);
 
-            // The simulation merges `chunk_size` calls into one request. That request is invalid if it exceeds the budget's share of a
-            // limit, so halve `chunk_size` until the request is valid.
+            // The simulation merges `chunk_size` calls into one request. That request is invalid if it
+            // exceeds the budget's share of a limit, so halve `chunk_size` until the request is valid.
             while group.chunk_size > 1 && self.is_chunk_invalid(group) {
                 group.chunk_size /= 2;
             }
@@ -133,8 +138,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// A chunk with more calls than slots uses each slot for the same number of calls. With 10 slots, a chunk of 25
-    /// shrinks to 20, which is 2 calls per slot.
+    /// A chunk with more calls than slots uses each slot for the same number of calls. With 10 slots, a chunk
+    /// of 25 shrinks to 20, which is 2 calls per slot.
     fn fit_chunk_to_slots(&self, group: &mut CallGroup) {
         group.calls_per_slot = 1;
         if let Some(slots) = group.pools.iter().map(|pool| self.pools[*pool].slots).min() {
@@ -188,8 +193,8 @@ impl<'a> Simulation<'a> {
         Some(self.pools.len() - 1)
     }
 
-    /// Grants calls to one group: of the groups whose calls fit the limits now, the one with the smallest fraction of its calls
-    /// done. Returns false if no group's calls fit.
+    /// Grants calls to one group: of the groups whose calls fit the limits now, the one with the smallest
+    /// fraction of its calls done. Returns false if no group's calls fit.
     fn grant_next(&mut self, groups: &mut [CallGroup]) -> bool {
         let mut unfinished: Vec<usize> =
             (0..groups.len()).filter(|index| groups[*index].has_calls_left()).collect();
@@ -217,7 +222,8 @@ impl<'a> Simulation<'a> {
         greatest_where(1, chunk, fits)
     }
 
-    /// Grants `calls` calls of the group as one request: debits the rate limits, takes the slots, and records the progress.
+    /// Grants `calls` calls of the group as one request: debits the rate limits, takes the slots, and records
+    /// the progress.
     fn grant(&mut self, group: &mut CallGroup, calls: u64) {
         if let Err(reason) = self.debit_rate_limits(group, calls) {
             group.impossible = Some(reason);
@@ -234,12 +240,12 @@ impl<'a> Simulation<'a> {
         self.scaled_limiter.apply(self.now, &[Command::from(group.as_one_request(calls))], &mut answers);
         match answers.pop() {
             Some(Err(rejection)) => {
-                // The request was rejected because a limit per key, consumer or subject already has its maximum number of
-                // counters.
+                // The request was rejected because a limit per key, consumer or subject already has its
+                // maximum number of counters.
                 return Err(Impossible { limit: None, problem: rejection.to_string() });
             }
-            // Release the permit right away, but date the release at the time when the simulated call would end. Window limits
-            // use that time to decide how long they count the call.
+            // Release the permit right away, but date the release at the time when the simulated call would
+            // end. Window limits use that time to decide how long they count the call.
             Some(Ok(CommandOutcome::Granted(grant))) => {
                 self.scaled_limiter
                     .release_ahead(grant.permit, self.now.after(self.scaled_duration(group.call_duration)));
@@ -251,13 +257,15 @@ impl<'a> Simulation<'a> {
 
     /// Takes the slots that the calls need, and returns how long until the last call is done.
     fn take_slots(&mut self, group: &CallGroup, calls: u64) -> Nanos {
-        // Spread the calls evenly over their slots. A partial chunk may put fewer calls in each slot than a full one.
+        // Spread the calls evenly over their slots. A partial chunk may put fewer calls in each slot than a
+        // full one.
         let calls_per_slot = calls.div_ceil(group.slots_for(calls));
         for pool in &group.pools {
             let slots = calls.div_ceil(calls_per_slot);
             self.pools[*pool].take(slots, group.call_duration, calls_per_slot, self.now.cluster);
         }
-        // Count the calls' duration only if they hold slots. Otherwise the work is done when its last call is granted.
+        // Count the calls' duration only if they hold slots. Otherwise the work is done when its last call is
+        // granted.
         if group.pools.is_empty() {
             Nanos::ZERO
         } else {
@@ -265,8 +273,9 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Converts a call's real duration to its duration in the simulation. The simulation may multiply the windows and the
-    /// dispatch tolerance by a factor, so the duration is multiplied by the same factor as the tolerance.
+    /// Converts a call's real duration to its duration in the simulation. The simulation may multiply the
+    /// windows and the dispatch tolerance by a factor, so the duration is multiplied by the same factor as
+    /// the tolerance.
     fn scaled_duration(&self, call_duration: Nanos) -> Nanos {
         let tolerance = self.original.effective.dispatch_tolerance.0;
         let scaled_tolerance = self
@@ -277,8 +286,8 @@ impl<'a> Simulation<'a> {
         Nanos(call_duration.0.saturating_mul(scaled_tolerance.checked_div(tolerance).unwrap_or(1)))
     }
 
-    /// Advances the simulated time to the next moment at which a group of calls can continue. Returns `false` if there is none
-    /// within the longest duration that is estimated.
+    /// Advances the simulated time to the next moment at which a group of calls can continue. Returns `false`
+    /// if there is none within the longest duration that is estimated.
     fn advance_time(&mut self, groups: &mut [CallGroup]) -> bool {
         let mut waits: Vec<(usize, Wait)> = Vec::new();
         for (index, group) in groups.iter_mut().enumerate().filter(|(_, group)| group.has_calls_left()) {

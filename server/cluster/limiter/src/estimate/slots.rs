@@ -1,8 +1,9 @@
 //! Tracks when the slots of a concurrency limit become free, for estimating how long a planned job will take.
 //!
-//! The estimate runs the job's calls against a copy of the limiter, many calls in one step. Slots are tracked here instead,
-//! because the copy would need one command for each call. Calls of the same kind hold a slot for the same time, so it is enough
-//! to know how many slots become free at each moment. If a step has more calls than there are slots, they use the slots in turn.
+//! The estimate runs the job's calls against a copy of the limiter, many calls in one step. Slots are tracked
+//! here instead, because the copy would need one command for each call. Calls of the same kind hold a slot
+//! for the same time, so it is enough to know how many slots become free at each moment. If a step has more
+//! calls than there are slots, they use the slots in turn.
 
 use std::collections::BTreeMap;
 
@@ -27,11 +28,11 @@ pub(super) struct SlotPool {
 }
 
 impl SlotPool {
-    /// Builds the pool of slots that `consumer` can use in one concurrency limit, including slots that become free when current
-    /// leases end. `None` if the limit at `position` is a rate limit.
+    /// Builds the pool of slots that `consumer` can use in one concurrency limit, including slots that become
+    /// free when current leases end. `None` if the limit at `position` is a rate limit.
     ///
-    /// A limit per key gets one pool for all usable keys, because a call can use whichever key has room. A limit per subject also
-    /// gets one pool for all subjects.
+    /// A limit per key gets one pool for all usable keys, because a call can use whichever key has room. A
+    /// limit per subject also gets one pool for all subjects.
     pub fn new(
         state: &ResourceState,
         position: usize,
@@ -74,8 +75,8 @@ impl SlotPool {
         Nanos(counted.0.saturating_mul(calls_per_slot))
     }
 
-    /// The earliest time, not before `at`, at which the requested number of `slots` is free. `None` if the pool never has that
-    /// many.
+    /// The earliest time, not before `at`, at which the requested number of `slots` is free. `None` if the
+    /// pool never has that many.
     pub fn earliest(&self, slots: u64, call_duration: Nanos, at: ClusterTime) -> Option<ClusterTime> {
         let is_too_short_to_count = call_duration <= self.counts_after;
         if is_too_short_to_count {
@@ -115,7 +116,8 @@ impl SlotPool {
 
 /// When calls can next use `key`. `None` if it stays blocked until an operator acts.
 ///
-/// An empty `key` gives `now`. A pause of the whole resource is ignored here, because the simulated limiter enforces it.
+/// An empty `key` gives `now`. A pause of the whole resource is ignored here, because the simulated limiter
+/// enforces it.
 fn key_usable_at(state: &ResourceState, key: &Label, now: ClusterTime) -> Option<ClusterTime> {
     if key.is_empty() {
         return Some(now);
@@ -148,7 +150,8 @@ impl BudgetSlots {
 }
 
 impl SlotHolders {
-    /// Collects the held slots of the limit at `position`, for the counter of the key or consumer `scope_value`.
+    /// Collects the held slots of the limit at `position`, for the counter of the key or consumer
+    /// `scope_value`.
     fn of(
         state: &ResourceState,
         position: usize,
@@ -180,10 +183,11 @@ impl SlotHolders {
         holders
     }
 
-    /// Lists the times at which slots become available to the consumer, with the number of slots gained at each time.
+    /// Lists the times at which slots become available to the consumer, with the number of slots gained at
+    /// each time.
     ///
-    /// Slots that are reserved for other budgets never become available, even if unused. If more slots are held than the limit
-    /// allows, the first leases that end gain nothing.
+    /// Slots that are reserved for other budgets never become available, even if unused. If more slots are
+    /// held than the limit allows, the first leases that end gain nothing.
     fn availability_times(&self, concurrency: &Concurrency, now: ClusterTime) -> Vec<(ClusterTime, u64)> {
         let mut moments = vec![now];
         moments.extend_from_slice(&self.all_ends);

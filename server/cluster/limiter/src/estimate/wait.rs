@@ -2,8 +2,8 @@
 //!
 //! This is part of estimating a job's duration (`simulation.rs`).
 //!
-//! A chunk needs room in two places. `scaled_limiter` has the rate limits, scaled up so that a chunk fits at the same sustained
-//! rate. Each of the `pools` has the slots of one concurrency limit.
+//! A chunk needs room in two places. `scaled_limiter` has the rate limits, scaled up so that a chunk fits at
+//! the same sustained rate. Each of the `pools` has the slots of one concurrency limit.
 
 use super::{
     call_group::{Bottleneck, CallGroup, Impossible},
@@ -17,8 +17,9 @@ const ROUNDS_MAX: usize = 64;
 
 /// Bounds the error from granting simulated calls in chunks under a sliding window.
 ///
-/// A call that already fits may be delayed until the rest of its chunk fits, by at most 1/500 of the simulated time so far.
-/// Without this allowance, the simulation would need a step for each time slice (sub-bucket) of the window.
+/// A call that already fits may be delayed until the rest of its chunk fits, by at most 1/500 of the
+/// simulated time so far. Without this allowance, the simulation would need a step for each time slice
+/// (sub-bucket) of the window.
 const TOLERATED_DELAY_DIVISOR: u64 = 500;
 
 /// A wait in the simulation, and the bottleneck that causes it.
@@ -32,48 +33,52 @@ impl Wait {
 }
 
 impl Simulation<'_> {
-    /// Finds the limit or vendor refusal that blocks one call of the group at the time `middle`, halfway through a wait.
+    /// Finds the limit or vendor refusal that blocks one call of the group at the time `middle`, halfway
+    /// through a wait.
     ///
-    /// The cause can change during a wait. For example, a wait may begin because a token bucket is empty, and continue because a
-    /// budget is outside its scheduled hours.
+    /// The cause can change during a wait. For example, a wait may begin because a token bucket is empty, and
+    /// continue because a budget is outside its scheduled hours.
     pub fn bottleneck_at(&self, middle: Stamp, group: &CallGroup) -> Option<Bottleneck> {
         let request = Command::from(group.as_one_request(1));
         // If the call is impossible at that time, the caller keeps the cause from the start of the wait.
         self.wait_for_limits(&request, middle).ok()?.bottleneck
     }
 
-    /// Chooses how long the group waits when none of its calls fits now: until its whole next chunk fits, or only a part of it.
+    /// Chooses how long the group waits when none of its calls fits now: until its whole next chunk fits, or
+    /// only a part of it.
     pub fn next_wait(&self, group: &CallGroup) -> Result<Wait, Impossible> {
         let chunk_size = group.next_chunk_size();
         let one_call = self.wait(group, 1)?;
         let Ok(whole_chunk) = self.wait(group, chunk_size) else { return Ok(one_call) };
 
-        // One limit may delay the first calls of the chunk, while another limit or a vendor refusal delays the full chunk for
-        // longer. In that case, wait only for the first calls. Waiting for the full chunk would leave part of each window unused.
+        // One limit may delay the first calls of the chunk, while another limit or a vendor refusal delays
+        // the full chunk for longer. In that case, wait only for the first calls. Waiting for the full chunk
+        // would leave part of each window unused.
         let has_other_cause =
             |wait: &Wait| wait.span < whole_chunk.span && wait.bottleneck != whole_chunk.bottleneck;
         if has_other_cause(&one_call) {
             return self.wait(group, self.largest_part_where(group, has_other_cause));
         }
 
-        // A sliding window frees capacity exactly one period after it was used. If the simulation delayed some calls until their
-        // whole chunk fits, that delay would repeat in every later period. So wait only for the calls that fit soon.
+        // A sliding window frees capacity exactly one period after it was used. If the simulation delayed
+        // some calls until their whole chunk fits, that delay would repeat in every later period. So wait
+        // only for the calls that fit soon.
         let tolerated_span =
             one_call.span + Nanos((self.elapsed() + one_call.span).0 / TOLERATED_DELAY_DIVISOR);
         if whole_chunk.span > tolerated_span && self.is_sliding_window(&one_call) {
             return self.wait(group, self.largest_part_where(group, |wait| wait.span <= tolerated_span));
         }
 
-        // Wait for the whole chunk, unless a single call fits disproportionately soon. If 100 calls fit after 10 s, a single call
-        // after 0.1 s is no gain, but a single call after 0.01 s is.
+        // Wait for the whole chunk, unless a single call fits disproportionately soon. If 100 calls fit after
+        // 10 s, a single call after 0.1 s is no gain, but a single call after 0.01 s is.
         if !is_clearly_faster(1, one_call.span, chunk_size, whole_chunk.span) {
             return Ok(whole_chunk);
         }
         self.faster_part_or_whole(group, whole_chunk)
     }
 
-    /// Finds the part of the chunk that fits in under half of the whole chunk's wait. Returns that part's wait if its rate is
-    /// clearly higher, and otherwise `whole_chunk`.
+    /// Finds the part of the chunk that fits in under half of the whole chunk's wait. Returns that part's
+    /// wait if its rate is clearly higher, and otherwise `whole_chunk`.
     fn faster_part_or_whole(&self, group: &CallGroup, whole_chunk: Wait) -> Result<Wait, Impossible> {
         let chunk_size = group.next_chunk_size();
         let half_span = Nanos(whole_chunk.span.0 / 2);
@@ -99,7 +104,8 @@ impl Simulation<'_> {
         let slots = group.slots_for(calls);
         let mut total = Nanos::ZERO;
         let mut longest = Wait::NONE;
-        // Advance by the longest wait, then check again: a limit that had room before the wait may have none after it.
+        // Advance by the longest wait, then check again: a limit that had room before the wait may have none
+        // after it.
         for _ in 0..ROUNDS_MAX {
             let round_wait = self.longest_wait_at(self.now.after(total), &acquire, slots, group)?;
             total = total + round_wait.span;
@@ -148,8 +154,8 @@ impl Simulation<'_> {
         limits.any(|limit| Some(&limit.name) == name && matches!(limit.kind, LimitKind::SlidingWindow(_)))
     }
 
-    /// How long after `at` the simulated limiter would grant the request, ignoring slots. `refuse` is a dry run that returns the
-    /// denial or error, or `None` if the request would be granted.
+    /// How long after `at` the simulated limiter would grant the request, ignoring slots. `refuse` is a dry
+    /// run that returns the denial or error, or `None` if the request would be granted.
     fn wait_for_limits(&self, acquire: &Command, at: Stamp) -> Result<Wait, Impossible> {
         match self.scaled_limiter.refuse(at, acquire) {
             Some(Ok(CommandOutcome::Denied(denial))) => match denial.retry_after {
@@ -202,8 +208,8 @@ fn is_clearly_faster(calls: u64, span: Nanos, other_calls: u64, other_span: Nano
     u128::from(calls) * u128::from(other_span.0) * 4 > u128::from(other_calls) * u128::from(span.0) * 5
 }
 
-/// Binary search for the greatest number in `least..beyond` for which `holds` is true. `holds` must be true for `least`, and must
-/// stay false once it is false.
+/// Binary search for the greatest number in `least..beyond` for which `holds` is true. `holds` must be true
+/// for `least`, and must stay false once it is false.
 pub(super) fn greatest_where(mut least: u64, mut beyond: u64, holds: impl Fn(u64) -> bool) -> u64 {
     while beyond - least > 1 {
         let middle = least + (beyond - least) / 2;

@@ -1,8 +1,9 @@
 //! The replicated state: resources with their counters, permits and request ids.
 //!
-//! This module only stores state; [`crate::apply`] makes the decisions. All tables are copy-on-write (`collections/`,
-//! `resources/`). So copying the whole state for a snapshot takes microseconds per thousand entries, and the copy shares all
-//! unchanged memory with the original. Each folder is a topic, and `legacy/` only serves to replay older log entries.
+//! This module only stores state; [`crate::apply`] makes the decisions. All tables are copy-on-write
+//! (`collections/`, `resources/`). So copying the whole state for a snapshot takes microseconds per thousand
+//! entries, and the copy shares all unchanged memory with the original. Each folder is a topic, and `legacy/`
+//! only serves to replay older log entries.
 
 mod collections;
 mod health;

@@ -1,15 +1,18 @@
-//! Keeps two proxies from using the same OAuth refresh token, because a vendor may accept each refresh token only once.
+//! Keeps two proxies from using the same OAuth refresh token, because a vendor may accept each refresh token
+//! only once.
 //!
-//! Here a *grant* is an OAuth authorization, identified by a hash, and not a granted permit. Its first refresh token has version
-//! 0, and each replacement has a higher version. Before a proxy refreshes, it *claims* its version for a short time. This table
-//! stores the newest version of each grant and the proxy that has it, but never the refresh token itself.
+//! Here a *grant* is an OAuth authorization, identified by a hash, and not a granted permit. Its first
+//! refresh token has version 0, and each replacement has a higher version. Before a proxy refreshes, it
+//! *claims* its version for a short time. This table stores the newest version of each grant and the proxy
+//! that has it, but never the refresh token itself.
 
 use minicbor::{Decode, Encode};
 
 use super::CowMap;
 use crate::model::{ClusterTime, RefreshClaim, RefreshConflict, TokenId};
 
-/// Each claim looks at this many other grants, and removes those that nothing has claimed for `RefreshClaim::KEPT_FOR`.
+/// Each claim looks at this many other grants, and removes those that nothing has claimed for
+/// `RefreshClaim::KEPT_FOR`.
 const CHECKED_PER_CLAIM: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -40,8 +43,8 @@ impl RefreshClaims {
         self.by_grant.len() == 0
     }
 
-    /// Records that a proxy uses a version of a grant's refresh token. Returns a conflict if a newer version exists, or if
-    /// another proxy is using this version.
+    /// Records that a proxy uses a version of a grant's refresh token. Returns a conflict if a newer version
+    /// exists, or if another proxy is using this version.
     ///
     /// A new grant is not recorded if the table, or its team's `quota` of the table, is full.
     pub fn claim(&mut self, claim: &RefreshClaim, quota: u64, now: ClusterTime) -> Option<RefreshConflict> {
@@ -73,7 +76,8 @@ impl RefreshClaims {
         let table_has_room = (self.by_grant.len() as u64) < RefreshClaim::GRANTS_MAX;
         // `quota` is that of the claiming team, so it does not apply to another team's grant.
         let is_over_quota = owner == *team && owned_grants >= quota;
-        // A claim that lasts no time ends the earlier claim. Version 0 then needs no record, because it has replaced no token.
+        // A claim that lasts no time ends the earlier claim. Version 0 then needs no record, because it has
+        // replaced no token.
         let needs_record = *version > 0 || !lasts.is_zero();
         if needs_record && table_has_room && !is_over_quota {
             let newest = NewestVersion {
@@ -89,7 +93,8 @@ impl RefreshClaims {
         }
     }
 
-    /// Removes the expired grants among the next few. Grants are hashes, so the neighbours of a grant are a random sample.
+    /// Removes the expired grants among the next few. Grants are hashes, so the neighbours of a grant are a
+    /// random sample.
     fn sweep(&mut self, after: u64, now: ClusterTime) {
         let neighbours = self.by_grant.iter_after(Some(&after)).take(CHECKED_PER_CLAIM);
         let expired = neighbours.filter(|(_, known)| known.claimed_until + RefreshClaim::KEPT_FOR <= now);

@@ -1,8 +1,9 @@
-//! Golden scripts. Each file tests one behaviour, which its name states. `UPDATE_GOLDENFILES=1 cargo test` writes the limiter's
-//! current output below each `---`. Review the difference before you commit it.
+//! Golden scripts. Each file tests one behaviour, which its name states. `UPDATE_GOLDENFILES=1 cargo test`
+//! writes the limiter's current output below each `---`. Review the difference before you commit it.
 //!
-//! A script in `tests/scripts` lists limiter commands and their expected output. Names that end in `in_log_version_N` test the
-//! behaviour of an older release, which the limiter must keep so that the Raft logs of that release replay with the same results.
+//! A script in `tests/scripts` lists limiter commands and their expected output. Names that end in
+//! `in_log_version_N` test the behaviour of an older release, which the limiter must keep so that the Raft
+//! logs of that release replay with the same results.
 
 use crate::language;
 

@@ -1,4 +1,5 @@
-//! Calls that arrive within their permits' `use_within` fit the vendor's limit, however the tolerance widens and shrinks.
+//! Calls that arrive within their permits' `use_within` fit the vendor's limit, however the tolerance widens
+//! and shrinks.
 
 use proptest::{collection::vec, prelude::*, sample::select};
 use tollgate_limiter::*;

@@ -1,5 +1,5 @@
-//! Writes one gauge to the metrics page. Each series is a pair of labels and a value, such as `([("resource", "crm")], 3)`.
-//! A gauge without series is omitted.
+//! Writes one gauge to the metrics page. Each series is a pair of labels and a value, such as
+//! `([("resource", "crm")], 3)`. A gauge without series is omitted.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! The gauges of the requests that wait for a permit, by resource and priority. Only the leader has waiting requests.
+//! The gauges of the requests that wait for a permit, by resource and priority. Only the leader has waiting
+//! requests.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -12,7 +13,8 @@ use crate::{labels::OTHERS, seconds, series::SERIES_MAX};
 /// Values of the `priority` label, in the order of [`WaitingByPriority`].
 const PRIORITIES: [&str; 3] = ["low", "medium", "high"];
 
-/// The maximum number of resources that have their own queue gauges. Each resource needs one series per priority.
+/// The maximum number of resources that have their own queue gauges. Each resource needs one series per
+/// priority.
 const QUEUES_MAX: usize = SERIES_MAX / PRIORITIES.len();
 
 pub(super) fn encode_queue(

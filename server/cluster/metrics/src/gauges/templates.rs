@@ -1,10 +1,10 @@
-//! Merges the
-//! gauges of all instances into their template's gauges, so that the number of Prometheus series does not grow with the
-//! instances.
+//! Merges the gauges of all instances into their template's gauges, so that the number of Prometheus series
+//! does not grow with the instances.
 //!
-//! Most gauges show the worst instance: the highest utilisation, the most reduced rate, or the longest wait. But one blocked
-//! instance must not make the whole template look blocked. So a template's keys count as stopped (unusable whatever their limits
-//! allow) only if the template itself is stopped, and it shows a pause by the vendor only if every instance is paused.
+//! Most gauges show the worst instance: the highest utilisation, the most reduced rate, or the longest wait.
+//! But one blocked instance must not make the whole template look blocked. So a template's keys count as
+//! stopped (unusable whatever their limits allow) only if the template itself is stopped, and it shows a
+//! pause by the vendor only if every instance is paused.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -100,9 +100,11 @@ impl Template {
         for (key, pace) in instance.paced {
             keep_slowest(&mut merged.paced, key, pace);
         }
-        // `refused_wait` pauses only a group of calls, such as those of one operation. Show the longest such pause.
+        // `refused_wait` pauses only a group of calls, such as those of one operation. Show the longest such
+        // pause.
         merged.refused_wait = merged.refused_wait.max(instance.refused_wait);
-        // `vendor_wait` pauses a whole instance. `None` sorts before any wait, so one instance without a pause clears it.
+        // `vendor_wait` pauses a whole instance. `None` sorts before any wait, so one instance without a
+        // pause clears it.
         let is_first_instance = self.instances == 0;
         merged.vendor_wait = if is_first_instance {
             instance.vendor_wait
@@ -113,7 +115,8 @@ impl Template {
     }
 }
 
-/// Adds `counter` to the list. If the list already has a counter for the same key, keeps the counter with the higher utilisation.
+/// Adds `counter` to the list. If the list already has a counter for the same key, keeps the counter with the
+/// higher utilisation.
 fn keep_fullest(counters: &mut Vec<CounterFigures>, counter: CounterFigures) {
     match counters.iter_mut().find(|known| known.scope_value == counter.scope_value) {
         Some(known) if share_in_use(known) < share_in_use(&counter) => *known = counter,
@@ -122,7 +125,8 @@ fn keep_fullest(counters: &mut Vec<CounterFigures>, counter: CounterFigures) {
     }
 }
 
-/// Adds a key's reduced rate (`pace`) to the list. If the key is already listed, keeps the rate that is reduced more.
+/// Adds a key's reduced rate (`pace`) to the list. If the key is already listed, keeps the rate that is
+/// reduced more.
 fn keep_slowest(paces: &mut Vec<(Label, PaceStatus)>, key: Label, pace: PaceStatus) {
     match paces.iter_mut().find(|(known, _)| *known == key) {
         Some((_, known)) if pace_ratio(known) > pace_ratio(&pace) => *known = pace,

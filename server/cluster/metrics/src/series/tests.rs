@@ -56,7 +56,8 @@ fn idle_series_are_evicted_when_the_table_overflows() {
     let cached: Vec<_> = (0..SERIES_MAX).map(|number| series.add(labels(number), 1)).collect();
     let evict_after_intervals =
         |intervals: u64| series.table.lock().evict_idle(Nanos(EVICTION_INTERVAL.0 * intervals));
-    // Leave the first 100 series idle for an interval. They stay, because the table is full but has not overflowed.
+    // Leave the first 100 series idle for an interval. They stay, because the table is full but has not
+    // overflowed.
     evict_after_intervals(1);
     for count in cached.iter().skip(100) {
         assert!(count.try_add(100));
@@ -86,7 +87,8 @@ fn duration_metrics_are_exported_in_seconds() {
     assert!(scrape(&registry).contains("held_total{resource=\"vendor/1\"} 1.5\n"));
 }
 
-/// A scrape's output that changes the series from another thread in mid-scrape, as the leader may during a slow scrape.
+/// A scrape's output that changes the series from another thread in mid-scrape, as the leader may during a
+/// slow scrape.
 struct InterferingOutput {
     series: Series<ResourceLabels>,
     has_counted: bool,

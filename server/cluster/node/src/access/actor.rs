@@ -6,8 +6,8 @@ use tollgate_net::accept::RemotePeer;
 
 use super::Principal;
 
-/// Returns the caller's identity and IP address, as the audit log records them. `remote_peer` is the client's end of the
-/// connection.
+/// Returns the caller's identity and IP address, as the audit log records them. `remote_peer` is the client's
+/// end of the connection.
 pub fn actor_of(caller: &Principal, remote_peer: Option<&RemotePeer>) -> Actor {
     let identity = match caller {
         Principal::Anonymous => Identity::Anonymous,

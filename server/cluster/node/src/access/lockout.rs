@@ -5,8 +5,8 @@ use tollgate_replica::handle::Status;
 use tollgate_runtime::clock;
 use tracing::error;
 
-/// The error message for a node that requires tokens although no caller can create one. It is logged, and sent to rejected
-/// callers.
+/// The error message for a node that requires tokens although no caller can create one. It is logged, and
+/// sent to rejected callers.
 pub const NO_ADMINISTRATOR: &str = "this node requires tokens, but there is no way to create one: set \
     access.administrator_token_file (--administrator-token-file), and restart the node";
 
@@ -17,8 +17,8 @@ fn has_administrator(status: &Status) -> bool {
     unexpired_tokens.any(|token| token.permissions.administration && token.covers_everything())
 }
 
-/// Waits until the node has applied the committed Raft log, then logs an error if no token can create tokens. Call it only if the
-/// node requires tokens and has no administrator token configured.
+/// Waits until the node has applied the committed Raft log, then logs an error if no token can create tokens.
+/// Call it only if the node requires tokens and has no administrator token configured.
 pub async fn warn_if_locked_out(mut status: watch::Receiver<Status>) {
     let has_caught_up = |status: &Status| {
         status.leader.is_some()

@@ -1,11 +1,13 @@
 //! Identifies the caller by the token or the client certificate of a request.
 //!
-//! Authentication happens in one place, before the request body is read ([`Access::identify`]). Every call that the node makes for
-//! the request then carries the token automatically ([`crate::bearer`]). The leader does the authorization
-//! (`server/cluster/replica/src/replica/access/mod.rs`), because it knows every acknowledged revocation and the owner of each permit.
+//! Authentication happens in one place, before the request body is read ([`Access::identify`]). Every call
+//! that the node makes for the request then carries the token automatically ([`crate::bearer`]). The leader
+//! does the authorization (`server/cluster/replica/src/replica/access/mod.rs`), because it knows every
+//! acknowledged revocation and the owner of each permit.
 //!
-//! Tokens are replicated to every node, but a new token may not have arrived yet. So the node catches up with the leader and looks
-//! an unknown token up again ([`catch_up`]). Concurrent requests with unknown tokens share one query to the leader.
+//! Tokens are replicated to every node, but a new token may not have arrived yet. So the node catches up with
+//! the leader and looks an unknown token up again ([`catch_up`]). Concurrent requests with unknown tokens
+//! share one query to the leader.
 
 mod actor;
 mod catch_up;
@@ -35,7 +37,8 @@ use crate::{
     status::Failure,
 };
 
-/// Minimum length of the administrator's secret. The operator chooses this secret, so it could otherwise be weak.
+/// Minimum length of the administrator's secret. The operator chooses this secret, so it could otherwise be
+/// weak.
 const SECRET_BYTES_MIN: usize = 32;
 
 /// The node's authentication settings.
@@ -43,7 +46,8 @@ const SECRET_BYTES_MIN: usize = 32;
 pub struct AccessRules {
     /// Whether the node refuses requests without a token.
     pub required: bool,
-    /// Hash of the administrator token from the node's configuration, with which an operator creates the first tokens.
+    /// Hash of the administrator token from the node's configuration, with which an operator creates the
+    /// first tokens.
     pub administrator: Option<SecretHash>,
 }
 
@@ -123,8 +127,8 @@ impl Access {
         self.rules.required
     }
 
-    /// Identifies the caller from this node's local state, without waiting. Returns `None` if the request's credential matches no
-    /// valid token.
+    /// Identifies the caller from this node's local state, without waiting. Returns `None` if the request's
+    /// credential matches no valid token.
     pub fn identify_locally(
         &self,
         headers: &HeaderMap,
@@ -133,13 +137,13 @@ impl Access {
         if self.is_disabled() {
             return Some(Principal::Anonymous);
         }
-        // Check the token's expiry here. The leader checks it too, but some requests, such as those for metrics, never reach the
-        // leader.
+        // Check the token's expiry here. The leader checks it too, but some requests, such as those for
+        // metrics, never reach the leader.
         self.look_up_credential(headers, remote_peer).filter(|caller| !caller.has_ended())
     }
 
-    /// Looks up the `authorization` header or, without that header, the client certificate of the connection (`remote_peer`). Does
-    /// not check whether the token has expired.
+    /// Looks up the `authorization` header or, without that header, the client certificate of the connection
+    /// (`remote_peer`). Does not check whether the token has expired.
     fn look_up_credential(&self, headers: &HeaderMap, remote_peer: Option<&RemotePeer>) -> Option<Principal> {
         if let Some(header) = headers.get(AUTHORIZATION) {
             return self.token_index().by_secret(header.as_bytes(), self.rules.administrator.as_ref());
@@ -153,8 +157,9 @@ impl Access {
         if self.rules.required { None } else { Some(Principal::Anonymous) }
     }
 
-    /// Identifies the caller like [`identify_locally`](Access::identify_locally). If the credential is unknown, waits until this node has
-    /// applied the leader's log, which may contain a new token, and tries again.
+    /// Identifies the caller like [`identify_locally`](Access::identify_locally). If the credential is
+    /// unknown, waits until this node has applied the leader's log, which may contain a new token, and tries
+    /// again.
     pub async fn identify(
         &self,
         headers: &HeaderMap,
@@ -187,7 +192,8 @@ impl Access {
         }
     }
 
-    /// Catches up with the leader's log, then returns the valid token that has this secret. The caller needs no permission.
+    /// Catches up with the leader's log, then returns the valid token that has this secret. The caller needs
+    /// no permission.
     pub async fn principal_of(&self, secret: &str) -> Result<Option<Principal>, ReplicaError> {
         self.catch_up.wait().await?;
         let found = self
@@ -196,13 +202,14 @@ impl Access {
         Ok(found.filter(|principal| !principal.has_ended()))
     }
 
-    /// Waits until this node has applied everything that the leader has applied. Fails if the current caller lacks read
-    /// permission on all resources.
+    /// Waits until this node has applied everything that the leader has applied. Fails if the current caller
+    /// lacks read permission on all resources.
     pub async fn catch_up_as_caller(&self, timeout: Duration) -> Result<(), ReplicaError> {
         self.catch_up.query_leader(timeout).await
     }
 
-    /// Waits until this node has applied everything that the leader has applied. The caller needs no permission.
+    /// Waits until this node has applied everything that the leader has applied. The caller needs no
+    /// permission.
     pub async fn catch_up_as_node(&self, timeout: Duration) -> Result<(), ReplicaError> {
         as_node(self.catch_up.query_leader(timeout)).await
     }
@@ -215,7 +222,8 @@ impl Access {
         self.rules.administrator.is_none() && cluster_has_no_tokens
     }
 
-    /// Whether authentication is off: no token is required, and none exists. Credentials in requests are then ignored.
+    /// Whether authentication is off: no token is required, and none exists. Credentials in requests are then
+    /// ignored.
     fn is_disabled(&self) -> bool {
         let AccessRules { required, administrator } = &self.rules;
         !required && administrator.is_none() && self.status.borrow().tokens.iter().next().is_none()
@@ -224,8 +232,8 @@ impl Access {
     /// Locks and returns the index of tokens. Rebuilds the index first if the cluster's tokens have changed.
     fn token_index(&self) -> parking_lot::MutexGuard<'_, TokenIndex> {
         let mut token_index = self.token_index.lock();
-        // Copy the tokens, and build their lookup index only after releasing the borrow of `status`. While it is borrowed, the
-        // replica's thread cannot publish a new status and blocks.
+        // Copy the tokens, and build their lookup index only after releasing the borrow of `status`. While it
+        // is borrowed, the replica's thread cannot publish a new status and blocks.
         let status = self.status.borrow();
         if !token_index.is_built_from(&status.tokens) {
             let tokens = status.tokens.clone();

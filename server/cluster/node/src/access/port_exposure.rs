@@ -1,4 +1,5 @@
-//! Describes who can use each exposed port. The node logs this at startup, so that operators notice unprotected ports.
+//! Describes who can use each exposed port. The node logs this at startup, so that operators notice
+//! unprotected ports.
 
 use tollgate_net::tls::{ClientCertificates, PortTls};
 

@@ -1,4 +1,5 @@
-//! Generates and hashes token secrets. The cluster stores only the hashes. A secret has 256 random bits, so a fast hash is enough.
+//! Generates and hashes token secrets. The cluster stores only the hashes. A secret has 256 random bits, so a
+//! fast hash is enough.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};

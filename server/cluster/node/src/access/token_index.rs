@@ -19,12 +19,12 @@ const SCHEME: &str = "bearer";
 /// Maximum number of cached `authorization` headers. The cache avoids hashing a token on every request.
 const CACHED_MAX: usize = 16_384;
 
-/// Cache key of a valid `authorization` header: two keyed 64-bit hashes. The hash keys are random and secret, so an attacker cannot
-/// find a collision, and the cache holds no plain secrets.
+/// Cache key of a valid `authorization` header: two keyed 64-bit hashes. The hash keys are random and secret,
+/// so an attacker cannot find a collision, and the cache holds no plain secrets.
 type HeaderFingerprint = (u64, u64);
 
-/// Lookup tables for one version of the cluster's access tokens. When the tokens change, the node builds a new index, so the
-/// cache cannot keep a revoked token valid.
+/// Lookup tables for one version of the cluster's access tokens. When the tokens change, the node builds a
+/// new index, so the cache cannot keep a revoked token valid.
 #[derive(Default)]
 pub struct TokenIndex {
     tokens: Tokens,
@@ -47,7 +47,8 @@ impl TokenIndex {
         index
     }
 
-    /// Whether this lookup index was built from the same version of the cluster's token list as `tokens`, and so is up to date.
+    /// Whether this lookup index was built from the same version of the cluster's token list as `tokens`, and
+    /// so is up to date.
     pub fn is_built_from(&self, tokens: &Tokens) -> bool {
         self.tokens.is_same_copy(tokens)
     }

@@ -1,10 +1,12 @@
 //! Checks the settings as a whole, and fills in the defaults.
 //!
-//! A fault is an error in one setting. The helpers here add their faults to a shared list and still return a value, so that the
-//! operator sees all faults at once. In this file, the type `Pause` is simply a configured duration.
+//! A fault is an error in one setting. The helpers here add their faults to a shared list and still return a
+//! value, so that the operator sees all faults at once. In this file, the type `Pause` is simply a configured
+//! duration.
 //!
-//! A node finds its cluster in one of three ways. With `peers`, the cluster assigns the node's id. With `members`, the operator
-//! lists all nodes and their ids. With `join`, the operator chooses the id, and the node learns the members from the leader.
+//! A node finds its cluster in one of three ways. With `peers`, the cluster assigns the node's id. With
+//! `members`, the operator lists all nodes and their ids. With `join`, the operator chooses the id, and the
+//! node learns the members from the leader.
 
 use std::{
     collections::BTreeMap,
@@ -39,28 +41,30 @@ const LOG_FILTER_DEFAULT: &str = "info";
 /// Stands in for a missing or invalid node id, so that the other checks can continue.
 const INVALID_NODE_ID: NodeId = 0;
 
-/// The default election timeout, which allows a failover within two seconds. The heartbeat interval is always a fifth of the
-/// timeout.
+/// The default election timeout, which allows a failover within two seconds. The heartbeat interval is always
+/// a fifth of the timeout.
 const ELECTION_TIMEOUT_DEFAULT: Pause = Pause(Duration::from_nanos(TICK.0 * ELECTION_TICKS as u64));
-/// The minimum election timeout. With a shorter timeout, even a brief stall of the leader would trigger an election.
+/// The minimum election timeout. With a shorter timeout, even a brief stall of the leader would trigger an
+/// election.
 const ELECTION_TIMEOUT_MIN: Pause = Pause::from_millis(100);
-/// The maximum election timeout. Nodes send each other their clock readings twice per election timeout, and ignore readings older
-/// than three seconds. With a longer timeout, the readings would go stale.
+/// The maximum election timeout. Nodes send each other their clock readings twice per election timeout, and
+/// ignore readings older than three seconds. With a longer timeout, the readings would go stale.
 const ELECTION_TIMEOUT_MAX: Pause = Pause::from_millis(2_000);
 
-/// The default log size that triggers a snapshot. A Raft log of this size holds the entries of several seconds at full load, and
-/// a restarting node reads it in about a second.
+/// The default log size that triggers a snapshot. A Raft log of this size holds the entries of several
+/// seconds at full load, and a restarting node reads it in about a second.
 const SNAPSHOT_LOG_DEFAULT: Size = Size::mebibytes(64);
 /// The minimum log size that triggers a snapshot. With less, the node would take snapshots continuously.
 const SNAPSHOT_LOG_MIN: Size = Size::mebibytes(1);
-/// The default for the free disk space that a leader needs. It leaves room for a snapshot in addition to the Raft log.
+/// The default for the free disk space that a leader needs. It leaves room for a snapshot in addition to the
+/// Raft log.
 const DISK_RESERVE_DEFAULT: Size = Size::mebibytes(64);
 
-/// The default drain period: how long a node keeps serving after SIGTERM while it reports that it is not ready. It covers a few
-/// load balancer health checks, and ends before Docker kills the process.
+/// The default drain period: how long a node keeps serving after SIGTERM while it reports that it is not
+/// ready. It covers a few load balancer health checks, and ends before Docker kills the process.
 const DRAIN_DEFAULT: Pause = Pause::from_millis(5_000);
-/// The maximum drain period (how long a node keeps serving after SIGTERM). No load balancer needs longer to notice a failing
-/// health check.
+/// The maximum drain period (how long a node keeps serving after SIGTERM). No load balancer needs longer to
+/// notice a failing health check.
 const DRAIN_MAX: Pause = Pause::from_millis(300_000);
 
 /// Validates the settings and fills in the defaults. On failure, returns all faults.
@@ -134,7 +138,8 @@ impl Faults {
     }
 }
 
-/// Whether the operator must choose the node's id. This does not apply with `peers`, where the cluster assigns the id.
+/// Whether the operator must choose the node's id. This does not apply with `peers`, where the cluster
+/// assigns the id.
 fn needs_fixed_id(settings: &Settings, join: bool) -> bool {
     settings.node_id.is_some() || !settings.members.is_empty() || join
 }
@@ -180,8 +185,8 @@ fn check_connection_threads(count: Option<u64>, faults: &mut Faults) -> usize {
     }
 }
 
-/// Returns the default data directory. A node with a fixed id has no default, because it would create a second, empty cluster if
-/// it started in an empty directory.
+/// Returns the default data directory. A node with a fixed id has no default, because it would create a
+/// second, empty cluster if it started in an empty directory.
 fn default_data_dir(id: Option<NodeId>) -> Option<PathBuf> {
     if id.is_some() {
         return None;
@@ -205,8 +210,8 @@ fn check_data_dir(dir: Option<PathBuf>, faults: &mut Faults) -> PathBuf {
     dir
 }
 
-/// Returns how long the node keeps serving after SIGTERM. The default is zero if the client port is on loopback, where a load
-/// balancer is unlikely.
+/// Returns how long the node keeps serving after SIGTERM. The default is zero if the client port is on
+/// loopback, where a load balancer is unlikely.
 fn check_drain(drain: Option<Pause>, listen: Listen, faults: &mut Faults) -> Pause {
     let is_local = listen.client.ip().to_canonical().is_loopback();
     let drain = drain.unwrap_or(if is_local { Pause(Duration::ZERO) } else { DRAIN_DEFAULT });
@@ -318,7 +323,8 @@ fn check_members(members: &[Member], faults: &mut Faults) {
     }
 }
 
-/// Checks that the configured members include this node. With `join`, checks instead that no members are configured.
+/// Checks that the configured members include this node. With `join`, checks instead that no members are
+/// configured.
 fn check_own_membership(id: NodeId, join: bool, settings: &Settings, faults: &mut Faults) {
     if join {
         if !settings.members.is_empty() {
@@ -343,8 +349,8 @@ fn check_own_membership(id: NodeId, join: bool, settings: &Settings, faults: &mu
     check_reachable(this_node, settings, faults);
 }
 
-/// Requires an explicit listen address if this node's address in the member list is not loopback. The default is loopback, so
-/// other machines could not connect, and only their logs would show the problem.
+/// Requires an explicit listen address if this node's address in the member list is not loopback. The default
+/// is loopback, so other machines could not connect, and only their logs would show the problem.
 fn check_reachable(this_node: &Member, settings: &Settings, faults: &mut Faults) {
     for (key, listen, address) in [
         ("listen.peer", settings.listen_peer, &this_node.peer_address),
@@ -379,7 +385,8 @@ fn check_traces(settings: &Settings, faults: &mut Faults) -> Option<TracesSettin
     Some(TracesSettings { endpoint, headers: headers.ok()?, headers_file, authorities })
 }
 
-/// Validates the log filter. An empty filter counts as unset, because environment variables are often cleared that way.
+/// Validates the log filter. An empty filter counts as unset, because environment variables are often cleared
+/// that way.
 fn check_log_filter(text: Option<String>, faults: &mut Faults) -> String {
     let text = text.filter(|text| !text.trim().is_empty()).unwrap_or_else(|| LOG_FILTER_DEFAULT.to_owned());
     log_filter(&text).unwrap_or_else(|problem| {

@@ -104,7 +104,8 @@ fn listen_address<'i>(
     reader.text(listen, key).map(|ListenAddress(address)| address)
 }
 
-/// An IP address and port to listen on. Host names are not allowed, because a name can resolve to several addresses.
+/// An IP address and port to listen on. Host names are not allowed, because a name can resolve to several
+/// addresses.
 struct ListenAddress(SocketAddr);
 
 impl FromStr for ListenAddress {
@@ -116,7 +117,8 @@ impl FromStr for ListenAddress {
     }
 }
 
-/// Reads a port's TLS section. A missing file path is left empty, and reported when the whole configuration is checked.
+/// Reads a port's TLS section. A missing file path is left empty, and reported when the whole configuration
+/// is checked.
 fn read_tls<'i>(reader: &mut Reader<'i>, tls: &mut Section<'_, 'i>, port: &'static str) -> Option<PortTls> {
     let mut section = reader.section(tls, port)?;
     let certificate = read_path(reader, &mut section, "certificate").unwrap_or_default();
@@ -140,7 +142,8 @@ fn read_member<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Mem
         peer_address: reader.text(&mut section, "peer").unwrap_or_default(),
         client_address: reader.text(&mut section, "client").unwrap_or_default(),
         http_address: reader.text(&mut section, "http").unwrap_or_default(),
-        // The cluster learns these from the node itself: the identity of its data directory, and its highest log version.
+        // The cluster learns these from the node itself: the identity of its data directory, and its highest
+        // log version.
         incarnation: None,
         log_version: None,
     };

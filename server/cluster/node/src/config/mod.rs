@@ -1,7 +1,9 @@
-//! The node's configuration. Flags override environment variables, which override the file, which overrides the defaults.
+//! The node's configuration. Flags override environment variables, which override the file, which overrides
+//! the defaults.
 //!
-//! Every setting can be a flag, an environment variable or a key of the file ([`Settings`]); [`check`] fills in the defaults
-//! and refuses settings that do not fit together, with all faults at once. `deploy/tollgate.toml` is the commented example.
+//! Every setting can be a flag, an environment variable or a key of the file ([`Settings`]); [`check`] fills
+//! in the defaults and refuses settings that do not fit together, with all faults at once.
+//! `deploy/tollgate.toml` is the commented example.
 
 mod check;
 mod file;
@@ -24,17 +26,18 @@ use tollgate_net::{tls::TlsSettings, traces::TracesSettings};
 /// A validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This node's id, 1 or more. If `None`, the cluster assigns an id, which is stored in the data directory.
+    /// This node's id, 1 or more. If `None`, the cluster assigns an id, which is stored in the data
+    /// directory.
     pub id: Option<NodeId>,
-    /// The peer-port addresses of the nodes that create the cluster together, for a node without `id`. If empty, this node
-    /// creates a cluster alone.
+    /// The peer-port addresses of the nodes that create the cluster together, for a node without `id`. If
+    /// empty, this node creates a cluster alone.
     pub peers: Vec<String>,
     /// The host by which others reach this node; an IPv6 address is in brackets.
     pub advertise: Option<String>,
     /// The directory for the Raft log and snapshots.
     pub data_dir: PathBuf,
-    /// If set, the node never creates a new cluster. With `id`, it waits until it has been added to a cluster and the leader
-    /// contacts it.
+    /// If set, the node never creates a new cluster. With `id`, it waits until it has been added to a cluster
+    /// and the leader contacts it.
     pub join: bool,
     /// How long the node keeps serving after a shutdown signal, while it reports that it is not ready.
     pub drain: Pause,
@@ -52,14 +55,16 @@ pub struct Config {
     pub administrator_token_file: Option<PathBuf>,
     /// The cluster's name, which is the same on all members.
     pub cluster: String,
-    /// The cluster's initial members, including this node, sorted by id. Empty with `join` or without `id`. Used only while the
-    /// data directory is empty; after that, the replicated membership applies.
+    /// The cluster's initial members, including this node, sorted by id. Empty with `join` or without `id`.
+    /// Used only while the data directory is empty; after that, the replicated membership applies.
     pub members: Vec<Member>,
-    /// A follower starts an election if it receives nothing from the leader for one to two times this duration.
+    /// A follower starts an election if it receives nothing from the leader for one to two times this
+    /// duration.
     pub election_timeout: Pause,
     /// The log size at which the node takes a snapshot and truncates the log.
     pub snapshot_log: Size,
-    /// The minimum free disk space. A leader with less transfers leadership. While no voter has enough, all writes are refused.
+    /// The minimum free disk space. A leader with less transfers leadership. While no voter has enough, all
+    /// writes are refused.
     pub disk_reserve: Size,
     /// Preset files, and directories of preset files, to load in addition to the built-in presets.
     pub presets: Vec<PathBuf>,
@@ -104,7 +109,8 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Reads the configuration file, if any, overrides it with flags and environment variables, and validates the result.
+    /// Reads the configuration file, if any, overrides it with flags and environment variables, and validates
+    /// the result.
     pub fn load(flags: Flags) -> Result<Config, ConfigError> {
         let Flags { config: path, settings } = flags;
         let faulty = |faults| ConfigError::Faulty { path: path.clone(), faults };

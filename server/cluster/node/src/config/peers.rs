@@ -6,12 +6,12 @@ use tollgate_net::address;
 
 use super::{Settings, check::Faults};
 
-/// Maximum number of nodes that create a cluster together. All of them vote in Raft, and each log entry waits for a majority of
-/// the voters, so more nodes would slow the cluster down.
+/// Maximum number of nodes that create a cluster together. All of them vote in Raft, and each log entry waits
+/// for a majority of the voters, so more nodes would slow the cluster down.
 const PEERS_MAX: usize = 15;
 
-/// Validates the addresses of the nodes that create the cluster (`--peers`), and returns them in lower case. Skips empty entries,
-/// so an empty variable counts as unset.
+/// Validates the addresses of the nodes that create the cluster (`--peers`), and returns them in lower case.
+/// Skips empty entries, so an empty variable counts as unset.
 pub(super) fn peers(settings: &Settings, faults: &mut Faults) -> Vec<String> {
     let peers = settings.peers.iter().map(|peer| peer.trim().to_lowercase());
     let peers: Vec<String> = peers.filter(|peer| !peer.is_empty()).collect();
@@ -42,8 +42,8 @@ pub(super) fn peers(settings: &Settings, faults: &mut Faults) -> Vec<String> {
     peers
 }
 
-/// Validates the host name by which others reach this node (`--advertise`). Puts an IPv6 address in brackets, so that a port can
-/// be appended.
+/// Validates the host name by which others reach this node (`--advertise`). Puts an IPv6 address in brackets,
+/// so that a port can be appended.
 pub(super) fn advertise(settings: &Settings, faults: &mut Faults) -> Option<String> {
     let host = settings.advertise.as_deref().map(str::trim).filter(|host| !host.is_empty())?;
     let host = match host.parse::<Ipv6Addr>() {
@@ -58,13 +58,15 @@ pub(super) fn advertise(settings: &Settings, faults: &mut Faults) -> Option<Stri
         let problem = "must be the DNS name or IP address by which others reach this node, without a port";
         faults.add("node.advertise", format_args!("{problem}, not `{host}`"));
     } else if !address::is_loopback(&address) && all_peers_are_local {
-        // Check the listen addresses only if no peer is remote. Otherwise the function `peers` has reported the same faults.
+        // Check the listen addresses only if no peer is remote. Otherwise the function `peers` has reported
+        // the same faults.
         require_listen(settings, &host, faults);
     }
     Some(host)
 }
 
-/// Requires explicit listen addresses. By default a node listens only on loopback, which other machines cannot reach.
+/// Requires explicit listen addresses. By default a node listens only on loopback, which other machines
+/// cannot reach.
 fn require_listen(settings: &Settings, remote: &str, faults: &mut Faults) {
     for (key, listen) in [("listen.peer", settings.listen_peer), ("listen.client", settings.listen_client)] {
         if listen.is_none() {

@@ -1,4 +1,5 @@
-//! Compares the configuration with the cluster's recorded membership, which takes precedence once the data directory has data.
+//! Compares the configuration with the cluster's recorded membership, which takes precedence once the data
+//! directory has data.
 
 use tollgate_net::address;
 use tollgate_replica::members::{Member, Members, NodeId};

@@ -1,4 +1,5 @@
-//! The node's settings. Each can be given as a flag, an environment variable or a key in the configuration file.
+//! The node's settings. Each can be given as a flag, an environment variable or a key in the configuration
+//! file.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -25,25 +26,28 @@ const TLS_KEYS: &str =
 /// The settings from one source. An absent setting comes from the next source, and finally from the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct Settings {
-    /// This node's id: 1 or more, and never reused in the cluster. Only with --member or --join; otherwise the cluster gives the id.
+    /// This node's id: 1 or more, and never reused in the cluster. Only with --member or --join; otherwise
+    /// the cluster gives the id.
     #[arg(long, env = "TOLLGATE_NODE_ID", value_name = "ID")]
     pub node_id: Option<NodeId>,
 
-    /// The directory for the log and snapshots, created if missing. Required with --node-id [default: ~/.local/share/tollgate].
+    /// The directory for the log and snapshots, created if missing. Required with --node-id [default:
+    /// ~/.local/share/tollgate].
     #[arg(long, env = "TOLLGATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// The peer addresses of the nodes that found the cluster, the same list on every node. A node that is not in the list only
-    /// joins [default: this node alone].
+    /// The peer addresses of the nodes that found the cluster, the same list on every node. A node that is
+    /// not in the list only joins [default: this node alone].
     #[arg(long, env = "TOLLGATE_PEERS", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub peers: Vec<String>,
 
-    /// The DNS name or IP address by which nodes and clients reach this node [default: its name in --peers, the address of
-    /// --listen-peer, or the machine's host name].
+    /// The DNS name or IP address by which nodes and clients reach this node [default: its name in --peers,
+    /// the address of --listen-peer, or the machine's host name].
     #[arg(long, env = "TOLLGATE_ADVERTISE", value_name = "HOST")]
     pub advertise: Option<String>,
 
-    /// Never found a cluster. With --node-id, wait until `tollgate cluster add` adds this node to a running cluster.
+    /// Never found a cluster. With --node-id, wait until `tollgate cluster add` adds this node to a running
+    /// cluster.
     #[arg(long, env = "TOLLGATE_JOIN", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub join: Option<bool>,
@@ -60,8 +64,9 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_LISTEN_HTTP", value_name = "IP:PORT")]
     pub listen_http: Option<SocketAddr>,
 
-    /// A host name that clients use to reach this node over HTTP, such as a load balancer's. Repeat for each. You do not need to
-    /// list the names of members, or names that nobody can register on the internet. In the environment, separate with `,`.
+    /// A host name that clients use to reach this node over HTTP, such as a load balancer's. Repeat for each.
+    /// You do not need to list the names of members, or names that nobody can register on the internet. In
+    /// the environment, separate with `,`.
     #[arg(long = "allowed-host", env = "TOLLGATE_ALLOWED_HOSTS", value_delimiter = ',', value_name = "NAME")]
     pub allowed_hosts: Vec<String>,
 
@@ -86,7 +91,8 @@ pub struct Settings {
           value_name = "BOOL")]
     pub require_tokens: Option<bool>,
 
-    /// A file with the first administrator's token: one line of at least 32 characters, the same on every node.
+    /// A file with the first administrator's token: one line of at least 32 characters, the same on every
+    /// node.
     #[arg(long, env = "TOLLGATE_ADMINISTRATOR_TOKEN_FILE", value_name = "FILE")]
     pub administrator_token_file: Option<PathBuf>,
 
@@ -94,13 +100,14 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
 
-    /// An initial member with a fixed id, instead of --peers. Repeat for each, including this node. In the environment, separate with `;`.
+    /// An initial member with a fixed id, instead of --peers. Repeat for each, including this node. In the
+    /// environment, separate with `;`.
     #[arg(long = "member", env = "TOLLGATE_MEMBERS", value_delimiter = ';', value_parser = parse_member,
           value_name = "id=ID,peer=HOST:PORT,client=HOST:PORT[,http=HOST:PORT]")]
     pub members: Vec<Member>,
 
-    /// A follower starts an election if it hears nothing from the leader for one to two times this duration. 100ms to 2s, the
-    /// same on every node [default: 500ms].
+    /// A follower starts an election if it hears nothing from the leader for one to two times this duration.
+    /// 100ms to 2s, the same on every node [default: 500ms].
     #[arg(long, env = "TOLLGATE_ELECTION_TIMEOUT", value_name = "DURATION")]
     pub election_timeout: Option<Pause>,
 
@@ -108,8 +115,8 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_SNAPSHOT_LOG", value_name = "SIZE")]
     pub snapshot_log: Option<Size>,
 
-    /// Give up leadership while free disk space is below this size. If no voter has more, the cluster refuses all writes,
-    /// including releases and renewals [default: 64MiB].
+    /// Give up leadership while free disk space is below this size. If no voter has more, the cluster refuses
+    /// all writes, including releases and renewals [default: 64MiB].
     #[arg(long, env = "TOLLGATE_DISK_RESERVE", value_name = "SIZE")]
     pub disk_reserve: Option<Size>,
 
@@ -118,24 +125,24 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_PRESETS", value_delimiter = ':', value_name = "PATH")]
     pub presets: Vec<PathBuf>,
 
-    /// Use huge pages if the system offers them. This is faster with many resources, but doubles the memory per connection
-    /// [default: true].
+    /// Use huge pages if the system offers them. This is faster with many resources, but doubles the memory
+    /// per connection [default: true].
     #[arg(long, env = "TOLLGATE_HUGE_PAGES", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub huge_pages: Option<bool>,
 
-    /// How many threads serve connections, 1 to 256. One more thread runs Raft and the limiter [default: the cores that this
-    /// process may use, less one].
+    /// How many threads serve connections, 1 to 256. One more thread runs Raft and the limiter [default: the
+    /// cores that this process may use, less one].
     #[arg(long, env = "TOLLGATE_CONNECTION_THREADS", value_name = "N")]
     pub connection_threads: Option<u64>,
 
-    /// After SIGTERM, keep serving for this long while /readyz fails, so that a load balancer can notice. At most 5m [default: 5s,
-    /// or 0s if the client port is on loopback].
+    /// After SIGTERM, keep serving for this long while /readyz fails, so that a load balancer can notice. At
+    /// most 5m [default: 5s, or 0s if the client port is on loopback].
     #[arg(long, env = "TOLLGATE_DRAIN", value_name = "DURATION")]
     pub drain: Option<Pause>,
 
-    /// Send clients to the leader. With =false, they stay on the node that they called and learn no other address, so that a
-    /// load balancer can spread them over all nodes [default: true].
+    /// Send clients to the leader. With =false, they stay on the node that they called and learn no other
+    /// address, so that a load balancer can spread them over all nodes [default: true].
     #[arg(long, env = "TOLLGATE_REDIRECT_CLIENTS", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub redirect_clients: Option<bool>,
@@ -144,8 +151,8 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_TRACES_ENDPOINT", value_name = "URL")]
     pub traces_endpoint: Option<String>,
 
-    /// Headers for the trace collector, such as an API key, in the format of OTEL_EXPORTER_OTLP_HEADERS. All users of the machine
-    /// can see flags, so prefer the environment or a file.
+    /// Headers for the trace collector, such as an API key, in the format of OTEL_EXPORTER_OTLP_HEADERS. All
+    /// users of the machine can see flags, so prefer the environment or a file.
     #[arg(long, env = "TOLLGATE_TRACES_HEADERS", hide_env_values = true, value_name = "NAME=VALUE,…")]
     pub traces_headers: Option<String>,
 
@@ -215,7 +222,8 @@ fn parse_member(text: &str) -> Result<Member, String> {
         peer_address: String::new(),
         client_address: String::new(),
         http_address: String::new(),
-        // The cluster learns these from the node itself: the identity of its data directory, and its highest log version.
+        // The cluster learns these from the node itself: the identity of its data directory, and its highest
+        // log version.
         incarnation: None,
         log_version: None,
     };

@@ -1,6 +1,7 @@
 //! Parses requests for permits.
 //!
-//! The helpers record each invalid field in `Fields` and continue, so that `Fields::finish` can report all errors at once.
+//! The helpers record each invalid field in `Fields` and continue, so that `Fields::finish` can report all
+//! errors at once.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -26,8 +27,8 @@ const MAX_WAIT: Nanos = Nanos::from_secs(3600);
 /// The allowed priorities, for error messages.
 pub(super) const PRIORITIES: &str = "PRIORITY_HIGH, PRIORITY_MEDIUM or PRIORITY_LOW";
 
-/// Parses the permit requests of one batch or stream message. Consecutive requests are often identical except for their ids, so
-/// the parser reuses the previous request's [`Acquire`] when it can.
+/// Parses the permit requests of one batch or stream message. Consecutive requests are often identical except
+/// for their ids, so the parser reuses the previous request's [`Acquire`] when it can.
 #[derive(Default)]
 pub struct AcquireParser {
     /// The previous request, without its id, and its parsed form.
@@ -36,13 +37,14 @@ pub struct AcquireParser {
 }
 
 impl AcquireParser {
-    /// Creates a parser for the requests of one worker. `session` identifies the worker, if it has named its session.
+    /// Creates a parser for the requests of one worker. `session` identifies the worker, if it has named its
+    /// session.
     pub fn new(session: Option<SessionId>) -> AcquireParser {
         AcquireParser { previous: None, session }
     }
 
-    /// Parses and checks a request. The request waits in the queue for at most `queue_wait_max`, even if it asks for
-    /// more.
+    /// Parses and checks a request. The request waits in the queue for at most `queue_wait_max`, even if it
+    /// asks for more.
     pub fn read(
         &mut self,
         mut request: v1::AcquirePermitRequest,
@@ -125,7 +127,8 @@ fn is_same_acquire(first: &v1::AcquirePermitRequest, other: &v1::AcquirePermitRe
         && *alternatives == other.alternatives
 }
 
-/// Like `==`, but faster for empty strings. They are common, and glibc's `memcmp` takes about 50 ns for them on CPUs with AVX-512.
+/// Like `==`, but faster for empty strings. They are common, and glibc's `memcmp` takes about 50 ns for them
+/// on CPUs with AVX-512.
 #[inline]
 fn is_same_text(first: &str, other: &str) -> bool {
     first.len() == other.len() && (first.is_empty() || first == other)
@@ -143,9 +146,9 @@ pub fn max_wait(request: &v1::AcquirePermitRequest) -> Duration {
     stated.min(Duration::from_nanos(MAX_WAIT.as_nanos()))
 }
 
-/// Parses the request's `max_wait` and `waited_for` (how long the client says it has already waited). Returns `None` if the
-/// request may not wait in the queue. `waited_for` is capped at `max_wait` instead of rejected, because overstating it only
-/// shortens the client's own wait.
+/// Parses the request's `max_wait` and `waited_for` (how long the client says it has already waited). Returns
+/// `None` if the request may not wait in the queue. `waited_for` is capped at `max_wait` instead of rejected,
+/// because overstating it only shortens the client's own wait.
 fn parse_wait(
     fields: &mut Fields,
     request: &v1::AcquirePermitRequest,
@@ -160,13 +163,13 @@ fn parse_wait(
     if max_wait.is_zero() && !asks_again {
         return None;
     }
-    // `max_wait` includes earlier attempts, while `queue_wait_max` bounds only this one. A request that has waited 20 s, and
-    // whose RPC leaves it 5 s, thus gets a `max_wait` of at most 25 s.
+    // `max_wait` includes earlier attempts, while `queue_wait_max` bounds only this one. A request that has
+    // waited 20 s, and whose RPC leaves it 5 s, thus gets a `max_wait` of at most 25 s.
     Some(Wait { asks_again, ..Wait::new(max_wait.min(waited_for + queue_wait_max), waited_for) })
 }
 
-/// Parses all fields of a permit request except its request id. `visible` normalises a name, so that names that look equal are
-/// equal.
+/// Parses all fields of a permit request except its request id. `visible` normalises a name, so that names
+/// that look equal are equal.
 fn parse_acquire(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Option<Acquire> {
     let resource = fields.name("resource", ResourceName::new(&visible(&request.resource)));
     let operation = fields.name("operation", Label::new(&visible(&request.operation)));
@@ -203,8 +206,8 @@ fn parse_acquire(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Opt
     })
 }
 
-/// Parses the request's cost. Returns 0 if it is absent, which means that the resource's definition sets the cost. An explicit 0 is
-/// invalid.
+/// Parses the request's cost. Returns 0 if it is absent, which means that the resource's definition sets the
+/// cost. An explicit 0 is invalid.
 pub(super) fn cost(fields: &mut Fields, stated: Option<u64>) -> u64 {
     stated.map_or(0, |cost| fields.within("cost", cost, 1..=MAX_AMOUNT))
 }

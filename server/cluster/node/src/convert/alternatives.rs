@@ -6,7 +6,8 @@ use tollgate_proto::v1;
 
 use super::acquire::{amounts, cost};
 
-/// Parses every alternative, so that all faults are reported. Drops alternatives that repeat an earlier resource.
+/// Parses every alternative, so that all faults are reported. Drops alternatives that repeat an earlier
+/// resource.
 pub(super) fn alternatives(
     fields: &mut Fields,
     main_resource: &str,

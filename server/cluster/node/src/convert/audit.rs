@@ -14,7 +14,8 @@ use super::{
     resource::{PAGE_SIZE, PAGE_SIZE_MAX},
 };
 
-/// Parses a request for a page of audit events. The page token is the number of the previous page's last event.
+/// Parses a request for a page of audit events. The page token is the number of the previous page's last
+/// event.
 pub fn query(request: &v1::ListAuditEventsRequest) -> Result<Query, Invalid> {
     let mut fields = Fields::default();
     let resource = match request.name.as_str() {
@@ -33,8 +34,8 @@ pub fn query(request: &v1::ListAuditEventsRequest) -> Result<Query, Invalid> {
     fields.finish(Some(Query::Audit(AuditQuery { before, max, resource, within: Vec::new() })))
 }
 
-/// Parses and validates a `RecordTenantChange` request, which notes in the audit log that a tenant (a customer's vendor account)
-/// was connected or removed.
+/// Parses and validates a `RecordTenantChange` request, which notes in the audit log that a tenant (a
+/// customer's vendor account) was connected or removed.
 pub fn tenant_change(request: &v1::RecordTenantChangeRequest) -> Result<Command, Invalid> {
     let mut fields = Fields::default();
     let instance = fields.name("name", ResourceName::new(&visible(&request.name)));

@@ -1,4 +1,5 @@
-//! Converts the messages of `CacheService`, with which proxies check and invalidate their cached vendor responses.
+//! Converts the messages of `CacheService`, with which proxies check and invalidate their cached vendor
+//! responses.
 //!
 //! The parsers leave `team` empty, because the leader fills it in from the caller's access token.
 
@@ -17,8 +18,8 @@ pub fn query(request: &v1::CheckCacheRequest) -> Result<CacheQuery, Invalid> {
     fields.finish(resource.map(|resource| CacheQuery { resource, key, team: None }))
 }
 
-/// Parses and validates a `ReportWrite` request. It reports a call that changes the vendor's data, and so invalidates the cached
-/// responses whose keys start with one of the `prefixes`.
+/// Parses and validates a `ReportWrite` request. It reports a call that changes the vendor's data, and so
+/// invalidates the cached responses whose keys start with one of the `prefixes`.
 pub fn write_report(request: &v1::ReportWriteRequest) -> Result<WriteReport, Invalid> {
     let mut fields = Fields::default();
     let resource = fields.name("resource", ResourceName::new(&visible(&request.resource)));
@@ -49,9 +50,9 @@ pub fn write_report(request: &v1::ReportWriteRequest) -> Result<WriteReport, Inv
     }))
 }
 
-/// Builds the `CheckCache` response. A proxy stores each vendor response with the current `version`, and that response is stale
-/// once `oldest_valid_version` is higher. `epoch` tells this cluster's versions from another cluster's. The proxy must not use
-/// its cache for this key until `usable_in` has passed.
+/// Builds the `CheckCache` response. A proxy stores each vendor response with the current `version`, and that
+/// response is stale once `oldest_valid_version` is higher. `epoch` tells this cluster's versions from
+/// another cluster's. The proxy must not use its cache for this key until `usable_in` has passed.
 pub fn validity(validity: CacheValidity) -> v1::CheckCacheResponse {
     let CacheValidity { epoch, version, oldest_valid_version, usable_in } = validity;
     let usable_in = if usable_in.is_zero() { None } else { Some(duration(usable_in)) };

@@ -38,7 +38,8 @@ pub fn new_member(request: v1::AddMemberRequest) -> Result<Member, Invalid> {
         peer_address: request.peer_address,
         client_address: request.client_address,
         http_address: request.http_address,
-        // The cluster learns these from the node itself: the identity of its data directory, and its highest log version.
+        // The cluster learns these from the node itself: the identity of its data directory, and its highest
+        // log version.
         incarnation: None,
         log_version: None,
     }))
@@ -97,8 +98,9 @@ pub fn member(member_view: MemberView, leader: Option<NodeId>, node: &Node) -> v
     }
 }
 
-/// Subtracts the median from each member's clock offset, which was measured against the leader's clock. Otherwise a leader with a
-/// wrong clock would make all other nodes look wrong. If there are two middle values, the one nearer to zero is the median.
+/// Subtracts the median from each member's clock offset, which was measured against the leader's clock.
+/// Otherwise a leader with a wrong clock would make all other nodes look wrong. If there are two middle
+/// values, the one nearer to zero is the median.
 fn make_clock_offsets_relative_to_median(members: &mut [MemberView]) {
     let mut offsets: Vec<_> = members.iter().filter_map(|member_view| member_view.clock_offset_ns).collect();
     offsets.sort_unstable();

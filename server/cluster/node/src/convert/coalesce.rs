@@ -1,4 +1,5 @@
-//! Coalesced calls, where one client makes a call and others share its result: converts keys, results and invalidations.
+//! Coalesced calls, where one client makes a call and others share its result: converts keys, results and
+//! invalidations.
 
 use tollgate_definitions::{
     message::{Fields, Invalid, duration},
@@ -25,8 +26,8 @@ pub fn coalesce_key(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> 
     fields.name("coalesce_key", CoalesceKey::new(&visible(&request.coalesce_key)))
 }
 
-/// Rejects a batched request that has a `coalesce_key`. Such a request may receive the result of another client's vendor call,
-/// and a thousand results would not fit into the batch's single response message.
+/// Rejects a batched request that has a `coalesce_key`. Such a request may receive the result of another
+/// client's vendor call, and a thousand results would not fit into the batch's single response message.
 pub fn check_in_batch(request: &v1::AcquirePermitRequest) -> Result<(), Invalid> {
     match request.coalesce_key.as_str() {
         "" => Ok(()),
@@ -34,7 +35,8 @@ pub fn check_in_batch(request: &v1::AcquirePermitRequest) -> Result<(), Invalid>
     }
 }
 
-/// Parses the result of the vendor call, which a release can include so that other clients need not make the same call.
+/// Parses the result of the vendor call, which a release can include so that other clients need not make the
+/// same call.
 pub fn result(fields: &mut Fields, request: &v1::ReleasePermitRequest) -> Option<CallResult> {
     let allowed = CallResult::TTL_MIN..=CallResult::TTL_MAX;
     let ttl = fields.span_within("result_ttl", request.result_ttl, allowed);
@@ -76,7 +78,8 @@ pub fn invalidation(request: &v1::InvalidateResultsRequest) -> Result<Command, I
     Ok(Command::InvalidateResults(InvalidateResults { resource, keys, team: None }))
 }
 
-/// Builds the response for a request that receives the result of another client's vendor call instead of a permit.
+/// Builds the response for a request that receives the result of another client's vendor call instead of a
+/// permit.
 pub fn shared(result: SharedResult, waited: Nanos) -> v1::SharedResult {
     v1::SharedResult {
         result: result.bytes.as_slice().to_vec(),

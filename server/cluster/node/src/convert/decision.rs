@@ -16,13 +16,15 @@ const SLOT_WAIT_MAX: Nanos = Nanos::from_secs(1);
 
 /// Returns the error for a queued permit request that is cancelled because the node shuts down.
 ///
-/// The error is normally `ShuttingDown`, because a permit that the leader still grants is given back. If the client set a request
-/// id, the error is `OutcomeUnknown`, because the client's retry could receive that permit before it is given back.
+/// The error is normally `ShuttingDown`, because a permit that the leader still grants is given back. If the
+/// client set a request id, the error is `OutcomeUnknown`, because the client's retry could receive that
+/// permit before it is given back.
 pub fn error_on_shutdown(call: &Call) -> ReplicaError {
     if call.is_repeatable() { ReplicaError::OutcomeUnknown } else { ReplicaError::ShuttingDown }
 }
 
-/// Whether the cluster rejected the request because its token has used up its share of the cluster's capacity, such as leases.
+/// Whether the cluster rejected the request because its token has used up its share of the cluster's
+/// capacity, such as leases.
 pub fn is_over_quota(reply: &Result<Reply, ReplicaError>) -> bool {
     match reply {
         Ok(Reply::Command { result, .. }) => {
@@ -33,8 +35,9 @@ pub fn is_over_quota(reply: &Result<Reply, ReplicaError>) -> bool {
     }
 }
 
-/// Builds the `AcquirePermit` response. A granted permit also tells the client the cluster's `log_version` (the version of its
-/// Raft log format), and the `feedback_headers`: headers of the vendor's response that the node's presets read.
+/// Builds the `AcquirePermit` response. A granted permit also tells the client the cluster's `log_version`
+/// (the version of its Raft log format), and the `feedback_headers`: headers of the vendor's response that
+/// the node's presets read.
 pub fn acquire_response(
     request: &Acquire,
     log_version: LogVersion,
@@ -68,8 +71,8 @@ pub fn renew_response(reply: Result<Reply, ReplicaError>) -> Result<v1::RenewPer
     }
 }
 
-/// Builds the `ReleasePermit` response. `interpretation` returns how the node has read the vendor's response, if the release had
-/// one. It is called only if the release succeeded.
+/// Builds the `ReleasePermit` response. `interpretation` returns how the node has read the vendor's response,
+/// if the release had one. It is called only if the release succeeded.
 pub fn release_response(
     reply: Result<Reply, ReplicaError>,
     interpretation: impl FnOnce() -> Option<v1::ReportFeedbackResponse>,
@@ -83,8 +86,9 @@ pub fn release_response(
     }
 }
 
-/// Applies the retry budget, which caps the fraction of vendor calls that may be retries. If the budget is spent, sets `retry` to
-/// `No` in the node's `interpretation` of the vendor's response. Creates that message if the vendor never responded.
+/// Applies the retry budget, which caps the fraction of vendor calls that may be retries. If the budget is
+/// spent, sets `retry` to `No` in the node's `interpretation` of the vendor's response. Creates that message
+/// if the vendor never responded.
 pub fn apply_retry_budget(
     interpretation: Option<v1::ReportFeedbackResponse>,
     retries: Retries,
@@ -127,19 +131,21 @@ fn grant_to_wire(
         lease: grant.lease.map(duration),
         slots: grant.slots.iter().map(slot).collect(),
         usage: grant.usage.iter().map(usage).collect(),
-        // `replayed` tells the client that an earlier attempt with the same request id was already granted this permit. If the
-        // client sent no request id, only this node can have retried the request, so the permit is new to the client.
+        // `replayed` tells the client that an earlier attempt with the same request id was already granted
+        // this permit. If the client sent no request id, only this node can have retried the request, so the
+        // permit is new to the client.
         replayed: grant.replayed && request.request_id.is_some(),
         waited,
         rules: log_version.0,
-        // Whether the vendor call is safe to repeat. Known only if the granting resource has a route for the call that says so.
+        // Whether the vendor call is safe to repeat. Known only if the granting resource has a route for the
+        // call that says so.
         idempotent: request.choice(grant.alternative).and_then(|chosen| chosen.from_route?.idempotent),
         feedback_headers: feedback_headers.to_vec(),
     }
 }
 
-/// Returns the name of the resource that granted or denied the request. `alternative` is 0 for the request's main resource, 1 for
-/// its first fallback resource, and so on.
+/// Returns the name of the resource that granted or denied the request. `alternative` is 0 for the request's
+/// main resource, 1 for its first fallback resource, and so on.
 fn resource_of(request: &Acquire, alternative: u32) -> String {
     let resource = match alternative as usize {
         0 => Some(&request.resource),
@@ -176,7 +182,8 @@ fn denial_to_wire(mut denial: Denial) -> v1::DeniedPermit {
         DenialReason::Paused { key, pause: active_pause, calls } => {
             denied.paused_key = key.to_string();
             denied.pause = Some(pause(*active_pause));
-            // If the pause affects only some calls, name them in its reason too, because older clients show only the reason.
+            // If the pause affects only some calls, name them in its reason too, because older clients show
+            // only the reason.
             if let Some((wire_pause, calls)) = denied.pause.as_mut().zip(calls) {
                 wire_pause.reason = refusal_reason(&wire_pause.reason, &calls);
                 denied.calls = Some(Box::new(call_scope(*calls)));
@@ -206,7 +213,8 @@ fn denial_to_wire(mut denial: Denial) -> v1::DeniedPermit {
     denied
 }
 
-/// Shortens the waits for slots in a denial. The limiter knows only when leases end, but most calls release their slots far sooner.
+/// Shortens the waits for slots in a denial. The limiter knows only when leases end, but most calls release
+/// their slots far sooner.
 fn shorten_slot_waits(denial: &mut Denial) {
     for limit in &mut denial.exhausted {
         // Keep `Nanos::MAX`, which means that there is no known time to retry.
@@ -215,8 +223,8 @@ fn shorten_slot_waits(denial: &mut Denial) {
         }
     }
 
-    // Shorten the denial's overall wait too. It must still cover every exhausted limit, and any pause, reduced rate or open
-    // circuit.
+    // Shorten the denial's overall wait too. It must still cover every exhausted limit, and any pause,
+    // reduced rate or open circuit.
     if let Some(blocked_for) = wait_apart_from_limits(&denial.reason)
         && denial.exhausted.iter().any(|limit| limit.waits_for_slot)
     {
@@ -226,7 +234,8 @@ fn shorten_slot_waits(denial: &mut Denial) {
     }
 }
 
-/// How long a pause, a reduced rate or an open circuit still blocks the request. `None` if the wait is unknown.
+/// How long a pause, a reduced rate or an open circuit still blocks the request. `None` if the wait is
+/// unknown.
 fn wait_apart_from_limits(reason: &DenialReason) -> Option<Nanos> {
     match reason {
         DenialReason::LimitExhausted | DenialReason::BudgetExhausted { .. } => Some(Nanos::ZERO),

@@ -1,9 +1,10 @@
-//! Converts the messages about deferred calls. A dead letter is a deferred call
-//! that the proxy has given up on. It is `unknown` if the vendor may have performed it, and otherwise `failed`.
-//! An import is a group of deferred calls whose consumer name starts with `import/`.
+//! Converts the messages about deferred calls. A dead letter is a deferred call that the proxy has given up
+//! on. It is `unknown` if the vendor may have performed it, and otherwise `failed`. An import is a group of
+//! deferred calls whose consumer name starts with `import/`.
 //!
-//! Proxies describe these calls in their status reports. An operator can retry dead letters, or pause, resume or cancel an
-//! import. The cluster passes such a request to a proxy in the response to the proxy's next report.
+//! Proxies describe these calls in their status reports. An operator can retry dead letters, or pause, resume
+//! or cancel an import. The cluster passes such a request to a proxy in the response to the proxy's next
+//! report.
 
 use tollgate_definitions::{
     message::{Fields, Invalid, duration},
@@ -21,7 +22,8 @@ const TEXT_BYTES_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
 const ID_BYTES_MAX: usize = 64;
 
-/// Parses and validates a proxy's summary of the deferred calls for one upstream (vendor API). Records errors in `fields`.
+/// Parses and validates a proxy's summary of the deferred calls for one upstream (vendor API). Records errors
+/// in `fields`.
 pub fn calls(fields: &mut Fields, wire: &v1::DeferredCalls) -> DeferredCalls {
     let dead_letters =
         parse_list(fields, "dead_letters", &wire.dead_letters, DEAD_LETTERS_MAX, parse_dead_letter);
@@ -166,7 +168,8 @@ pub fn change_import(request: v1::ChangeImportRequest) -> Result<ProxyRequest, I
     fields.finish(resource.map(|resource| ProxyRequest { resource, id: String::new(), import }))
 }
 
-/// Builds the response to a proxy's status report, which lists the operators' pending requests for that proxy.
+/// Builds the response to a proxy's status report, which lists the operators' pending requests for that
+/// proxy.
 pub fn requests_to_wire(requests: Vec<ProxyRequest>) -> v1::ReportProxyResponse {
     let mut response = v1::ReportProxyResponse::default();
     for ProxyRequest { resource, id, import } in requests {

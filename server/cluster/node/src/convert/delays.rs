@@ -4,7 +4,8 @@ use tollgate_definitions::message::duration;
 use tollgate_proto::v1;
 use tollgate_replica::call::{Blocked, Blocker, Delays};
 
-/// Converts the statistics of how long recent requests waited for a permit, and how long their vendor calls took.
+/// Converts the statistics of how long recent requests waited for a permit, and how long their vendor calls
+/// took.
 pub fn times(Delays { waits, calls, late_permits, .. }: &Delays) -> v1::CallTimes {
     v1::CallTimes {
         mean_wait: waits.mean().map(duration),
@@ -22,7 +23,8 @@ pub fn advertised_limit(delays: &Delays) -> Option<v1::AdvertisedLimit> {
     Some(v1::AdvertisedLimit { amount: limit.amount, period: limit.period.map(duration) })
 }
 
-/// Converts the number of a consumer's requests that are waiting or were denied for one cause, such as a limit or a pause.
+/// Converts the number of a consumer's requests that are waiting or were denied for one cause, such as a
+/// limit or a pause.
 pub fn blocked(Blocked { consumer, by, waiting, denied, .. }: Blocked) -> v1::BlockedRequests {
     let (blocker, limit, budget) = match by {
         Blocker::Limit(limit) => (v1::Blocker::Limit, limit, None),

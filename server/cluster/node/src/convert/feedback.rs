@@ -11,8 +11,9 @@ use tollgate_vendors::{
 use super::permit::{outcome, parse_id};
 use crate::status::Failure;
 
-/// Checks that the client reported an HTTP status or an outcome, and that a vendor named in the feedback has a preset. The
-/// content of the vendor's response is never a reason to reject feedback: see [`tollgate_vendors::feedback`].
+/// Checks that the client reported an HTTP status or an outcome, and that a vendor named in the feedback has
+/// a preset. The content of the vendor's response is never a reason to reject feedback: see
+/// [`tollgate_vendors::feedback`].
 pub fn check(
     fields: &mut Fields,
     feedback: &v1::VendorFeedback,
@@ -30,7 +31,8 @@ pub fn check(
     }
 }
 
-/// Whether the feedback has an HTTP status, and names no unknown preset, so that the vendor's response can be interpreted.
+/// Whether the feedback has an HTTP status, and names no unknown preset, so that the vendor's response can be
+/// interpreted.
 pub fn is_valid(feedback: &v1::VendorFeedback, presets: &Presets) -> bool {
     let mut fields = Fields::default();
     let stated_outcome = None;
@@ -38,8 +40,8 @@ pub fn is_valid(feedback: &v1::VendorFeedback, presets: &Presets) -> bool {
     fields.finish(Some(())).is_ok()
 }
 
-/// Parses and validates a `ReportFeedback` request. If it contains a vendor's response, also returns how the node interpreted
-/// that response, to send back to the client.
+/// Parses and validates a `ReportFeedback` request. If it contains a vendor's response, also returns how the
+/// node interpreted that response, to send back to the client.
 pub fn report(
     request: &v1::ReportFeedbackRequest,
     context: &FeedbackContext<'_>,
@@ -73,7 +75,8 @@ pub fn report(
         "" => None,
         id => Some(parse_id(id)?),
     };
-    // `answer` is the rate-limit data in the vendor's response, for the limiter. `response` goes back to the client.
+    // `answer` is the rate-limit data in the vendor's response, for the limiter. `response` goes back to the
+    // client.
     let InterpretedFeedback { outcome, answer, response } =
         interpret(request.feedback.as_ref(), stated_outcome, context);
     Ok((

@@ -1,5 +1,6 @@
-//! Converts between wire types and the limiter's types. This module rejects invalid requests, naming fields as the API does, and
-//! fills in the defaults that the `.proto` files document. Code that runs after it sees only valid, complete values.
+//! Converts between wire types and the limiter's types. This module rejects invalid requests, naming fields
+//! as the API does, and fills in the defaults that the `.proto` files document. Code that runs after it sees
+//! only valid, complete values.
 
 pub mod acquire;
 mod alternatives;

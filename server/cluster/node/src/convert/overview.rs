@@ -1,10 +1,11 @@
 //! Parses the status reports that proxies send to the cluster, and their claims of OAuth refresh tokens.
 //!
-//! A report has one entry for each upstream. An entry can list dead
-//! letters (stored calls that the proxy gave up on), bulk imports, and failing tenants (customer accounts without an OAuth access
-//! token). The leader keeps the reports in memory, so their lists and texts have size limits.
+//! A report has one entry for each upstream. An entry can list dead letters (stored calls that the proxy gave
+//! up on), bulk imports, and failing tenants (customer accounts without an OAuth access token). The leader
+//! keeps the reports in memory, so their lists and texts have size limits.
 //!
-//! [`Fields`] collects the invalid fields of a request. [`visible`] normalises names, so that names that look equal are equal.
+//! [`Fields`] collects the invalid fields of a request. [`visible`] normalises names, so that names that look
+//! equal are equal.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -29,8 +30,8 @@ const IMPORTS_MAX: usize = 100;
 const FAILING_TENANTS_MAX: usize = 500;
 const CAUSES_MAX: usize = 32;
 
-/// Parses and validates a `ReportProxy` request. `period` is the interval that the report's counts cover, and `stays` says
-/// whether the proxy expects to keep running.
+/// Parses and validates a `ReportProxy` request. `period` is the interval that the report's counts cover, and
+/// `stays` says whether the proxy expects to keep running.
 pub fn proxy_report(request: v1::ReportProxyRequest) -> Result<ProxyReport, Invalid> {
     let v1::ReportProxyRequest { address, period, upstreams, stays } = request;
     let mut fields = Fields::default();
@@ -183,8 +184,9 @@ fn failing_tenant(fields: &mut Fields, wire: &v1::FailingTenant) -> Option<(Reso
     Some((resource, detail))
 }
 
-/// Parses and validates a `ClaimRefresh` request, with which a proxy reserves an OAuth refresh token so that no other proxy uses
-/// it at the same time. `grant` identifies the OAuth grant, and `lasts` is the duration of the claim.
+/// Parses and validates a `ClaimRefresh` request, with which a proxy reserves an OAuth refresh token so that
+/// no other proxy uses it at the same time. `grant` identifies the OAuth grant, and `lasts` is the duration
+/// of the claim.
 pub fn refresh_claim(request: v1::ClaimRefreshRequest) -> Result<RefreshClaim, Invalid> {
     let v1::ClaimRefreshRequest { resource, grant, version, address, lasts } = request;
     let mut fields = Fields::default();

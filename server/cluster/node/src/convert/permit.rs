@@ -16,8 +16,8 @@ use super::{
 };
 use crate::status::Failure;
 
-/// The number of the Raft group, which is part of every permit id. A cluster has only one group today, but the number keeps ids
-/// unique if it is ever split into several.
+/// The number of the Raft group, which is part of every permit id. A cluster has only one group today, but
+/// the number keeps ids unique if it is ever split into several.
 const RAFT_GROUP: &str = "0";
 
 /// Maximum length of a permit id: `p` and `-`, the group, and 16 hexadecimal digits.
@@ -54,8 +54,8 @@ pub fn renew(request: &v1::RenewPermitRequest) -> Result<Call, Failure> {
     Ok(Command::Renew(Renew { permit, lease }).into())
 }
 
-/// Parses and validates a `ReleasePermit` request. If it contains a vendor's response, also returns how the node interpreted that
-/// response ([`interpret`]), to send back to the client.
+/// Parses and validates a `ReleasePermit` request. If it contains a vendor's response, also returns how the
+/// node interpreted that response ([`interpret`]), to send back to the client.
 pub fn release(
     request: v1::ReleasePermitRequest,
     context: &FeedbackContext<'_>,
@@ -82,8 +82,8 @@ pub fn release(
     let InterpretedFeedback { outcome, answer: rate_limit_data, response: interpretation } =
         interpret(request.feedback.as_ref(), stated_outcome, context);
     let result = if may_share_result(outcome) { result_to_share } else { None };
-    // A refused call always gets rate-limit data, even if it is empty. The limiter ignores a refusal without such data, so that
-    // the logs of older versions, which lack it, replay unchanged.
+    // A refused call always gets rate-limit data, even if it is empty. The limiter ignores a refusal without
+    // such data, so that the logs of older versions, which lack it, replay unchanged.
     let attaches_rate_limit_data = interpretation.is_some() || outcome == CallOutcome::Throttled;
     let answer = if attaches_rate_limit_data { Some(Box::new(rate_limit_data)) } else { None };
     let command = Command::Release(Release {
@@ -101,8 +101,8 @@ pub fn release(
     Ok((command.into(), interpretation))
 }
 
-/// Parses the outcome that a release states. It defaults to `Unknown` if the vendor never responded, because the call may still be
-/// running.
+/// Parses the outcome that a release states. It defaults to `Unknown` if the vendor never responded, because
+/// the call may still be running.
 fn release_outcome(fields: &mut Fields, request: &v1::ReleasePermitRequest) -> Option<CallOutcome> {
     match outcome(fields, request.outcome) {
         None if request.unanswered => Some(CallOutcome::Unknown),
@@ -110,7 +110,8 @@ fn release_outcome(fields: &mut Fields, request: &v1::ReleasePermitRequest) -> O
     }
 }
 
-/// Whether other clients may reuse the result of a vendor call. Only a success or a client error, such as a 404, is reused.
+/// Whether other clients may reuse the result of a vendor call. Only a success or a client error, such as a
+/// 404, is reused.
 fn may_share_result(outcome: CallOutcome) -> bool {
     matches!(outcome, CallOutcome::Ok | CallOutcome::ClientError)
 }

@@ -1,5 +1,5 @@
-//! Converts the request and response of `EstimateWork`, which predicts how long a bulk job would take under the current limits.
-//! The job passes a number of records through steps, and each step calls one resource.
+//! Converts the request and response of `EstimateWork`, which predicts how long a bulk job would take under
+//! the current limits. The job passes a number of records through steps, and each step calls one resource.
 
 use prost_types::Timestamp;
 use tollgate_definitions::{
@@ -32,7 +32,8 @@ pub fn work(request: v1::EstimateWorkRequest) -> Result<Work, Invalid> {
     let records = fields.within("records", request.records, 1..=RECORDS_MAX);
     let consumer = fields.name("consumer", Label::new(&visible(&request.consumer)));
     let priority = fields.variant("priority", request.priority, PRIORITIES).map(priority);
-    // The number of subjects (such as end users) that the records are spread over. 0 means absent, and defaults to 1.
+    // The number of subjects (such as end users) that the records are spread over. 0 means absent, and
+    // defaults to 1.
     let subjects = fields.within("subjects", request.subjects.max(1), 1..=RECORDS_MAX);
     if request.steps.is_empty() || request.steps.len() > STEPS_MAX {
         let problem = format_args!("must be 1 to {STEPS_MAX}, not {}", request.steps.len());
@@ -71,8 +72,8 @@ fn parse_step(fields: &mut Fields, wire: v1::WorkStep, records: u64) -> Option<W
     })
 }
 
-/// Returns the total number of vendor calls in one step of the planned work. `calls_per_record` and `records_per_call` default to
-/// 1 if they are 0 (absent).
+/// Returns the total number of vendor calls in one step of the planned work. `calls_per_record` and
+/// `records_per_call` default to 1 if they are 0 (absent).
 fn total_calls(fields: &mut Fields, wire: &v1::WorkStep, records: u64) -> u64 {
     let at_least_one = |number: u32| u64::from(number.max(1));
     let calls_per_record =
@@ -85,8 +86,8 @@ fn total_calls(fields: &mut Fields, wire: &v1::WorkStep, records: u64) -> u64 {
     records.saturating_mul(calls_per_record).div_ceil(records_per_call)
 }
 
-/// Converts the limiter's rejection of an `EstimateWork` request into an error that uses the request's field names. Also returns
-/// the index of the rejected entry of `steps`.
+/// Converts the limiter's rejection of an `EstimateWork` request into an error that uses the request's field
+/// names. Also returns the index of the rejected entry of `steps`.
 pub fn rejection(rejected: WorkRejection) -> (CommandError, usize) {
     let step = rejected.step as usize;
     // Prefix the field with its step, except for `consumer`, which belongs to the request as a whole.

@@ -40,7 +40,8 @@ pub fn page(request: &v1::ListResourcesRequest) -> Result<Query, Invalid> {
         after,
         prefix: request.prefix.clone(),
         max,
-        // An empty `within` means all resources. The leader narrows it to those that the caller's token may read.
+        // An empty `within` means all resources. The leader narrows it to those that the caller's token may
+        // read.
         within: vec![],
         with_instances: request.include_instances,
     }))

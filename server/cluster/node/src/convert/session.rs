@@ -1,5 +1,5 @@
-//! Parses session ids and heartbeats. A session identifies a worker. The worker sends heartbeats that list its permits, so that
-//! the leader can free their slots early if the worker dies.
+//! Parses session ids and heartbeats. A session identifies a worker. The worker sends heartbeats that list
+//! its permits, so that the leader can free their slots early if the worker dies.
 
 use tollgate_definitions::message::{Fields, Invalid};
 use tollgate_limiter::SessionId;
@@ -23,7 +23,8 @@ pub fn session(metadata: &MetadataMap) -> Result<Option<SessionId>, Invalid> {
     }
 }
 
-/// Parses a `Heartbeat` request. It skips malformed permit ids, as the leader skips permits that were never granted.
+/// Parses a `Heartbeat` request. It skips malformed permit ids, as the leader skips permits that were never
+/// granted.
 pub fn heartbeat(request: &v1::HeartbeatRequest) -> Result<Call, Invalid> {
     let mut fields = Fields::default();
     let session = fields.name("session_id", SessionId::new(&request.session_id));

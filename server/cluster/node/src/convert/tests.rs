@@ -67,7 +67,8 @@ fn the_caching_request_parser_returns_the_same_results_as_a_fresh_parser() {
         edited(|request| request.attempt = 2),
     ];
 
-    // One parser reads all requests, valid or not. Each result must equal that of a fresh parser (`acquire::call`).
+    // One parser reads all requests, valid or not. Each result must equal that of a fresh parser
+    // (`acquire::call`).
     let mut parser = acquire::AcquireParser::default();
     let parsed = requests.map(|request| {
         let parsed = parser.read(request.clone(), QUEUE_WAIT_MAX);
@@ -177,7 +178,8 @@ fn huge_usage() -> tollgate_limiter::ResourceUsage {
 
 #[test]
 fn a_usage_response_is_truncated_to_fit_a_grpc_message() {
-    // Check that the response fits into gRPC's default limit of 4 MiB, and still has a useful part of each list.
+    // Check that the response fits into gRPC's default limit of 4 MiB, and still has a useful part of each
+    // list.
     let response = usage::figures(huge_usage(), Default::default());
     assert!(response.encoded_len() < 4 << 20);
     assert!(response.held.len() > 1_000);

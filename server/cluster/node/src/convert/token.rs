@@ -13,8 +13,8 @@ const VALID_MAX: Nanos = Nanos::from_secs(100 * 365 * 86_400);
 const RESOURCES_MIN: usize = 1;
 const CONSUMERS_MIN: usize = 0;
 
-/// Parses and validates a `CreateToken` request. The token's credential is its certificate name, if it has one, or else the
-/// secret whose hash is `hash`.
+/// Parses and validates a `CreateToken` request. The token's credential is its certificate name, if it has
+/// one, or else the secret whose hash is `hash`.
 pub fn token(request: v1::CreateTokenRequest, hash: SecretHash, now: WallTime) -> Result<Token, Invalid> {
     let wire = request.token.ok_or_else(|| Invalid::field("token", "is required"))?;
     let mut fields = Fields::default();
@@ -55,7 +55,8 @@ fn parse_token(fields: &mut Fields, wire: v1::Token, hash: SecretHash, now: Wall
     })
 }
 
-/// Parses a list of at least `count_min` names with `parse`. Records errors in `fields`, and omits the invalid names.
+/// Parses a list of at least `count_min` names with `parse`. Records errors in `fields`, and omits the
+/// invalid names.
 fn parse_names<T>(
     fields: &mut Fields,
     field: &str,

@@ -24,13 +24,13 @@ use super::{
     permit::permit_id,
 };
 
-/// Default number of counters to return for each limit. A limit has one counter for each subject or key that it counts
-/// separately.
+/// Default number of counters to return for each limit. A limit has one counter for each subject or key that
+/// it counts separately.
 pub const SCOPE_VALUES: u32 = 100;
 const SCOPE_VALUES_MAX: u64 = 1_000;
 
-/// Maximum bytes of the list of held slots in a usage response. gRPC clients accept messages of 4 MiB by default, and the limits'
-/// counters need room too.
+/// Maximum bytes of the list of held slots in a usage response. gRPC clients accept messages of 4 MiB by
+/// default, and the limits' counters need room too.
 const HELD_BYTES_MAX: usize = 2 << 20;
 
 /// Maximum bytes of consumer usage in a response, so that the rest of the response still fits.
@@ -58,8 +58,8 @@ pub fn query(request: &v1::GetResourceUsageRequest) -> Result<Query, Invalid> {
     Ok(Query::Usage { name, scope_value, max_scope_values })
 }
 
-/// Builds the `GetResourceUsage` response. `usage` comes from the limiter. `troubles` holds what the leader knows in addition:
-/// recent failures, wait times, and the status reports of the resource's proxies.
+/// Builds the `GetResourceUsage` response. `usage` comes from the limiter. `troubles` holds what the leader
+/// knows in addition: recent failures, wait times, and the status reports of the resource's proxies.
 pub fn figures(usage: ResourceUsage, troubles: Troubles) -> v1::GetResourceUsageResponse {
     let Troubles { failures, proxies, rejected_calls, delays, served_since_failure, calls } = troubles;
     v1::GetResourceUsageResponse {
@@ -113,8 +113,8 @@ fn results_with_errors(calls: &RecentCalls) -> Vec<v1::CallResults> {
     groups.into_iter().take(GROUPS_MAX).map(convert).collect()
 }
 
-/// Counts the calls that proxies have stored to send later. Proxies that share a store all report its calls, so each store counts
-/// only once.
+/// Counts the calls that proxies have stored to send later. Proxies that share a store all report its calls,
+/// so each store counts only once.
 fn count_deferred_calls(reports: &[ProxyReport]) -> u64 {
     let mut waiting_by_store = BTreeMap::new();
     for upstream in reports.iter().flat_map(|report| &report.upstreams) {
@@ -125,7 +125,8 @@ fn count_deferred_calls(reports: &[ProxyReport]) -> u64 {
     waiting_by_store.into_values().fold(0, u64::saturating_add)
 }
 
-/// Counts the proxies that still send reports. The leader has reduced each report to this resource's upstream (vendor API).
+/// Counts the proxies that still send reports. The leader has reduced each report to this resource's upstream
+/// (vendor API).
 fn count_running_proxies(reports: &[ProxyReport]) -> u64 {
     let mut running = 0;
     for upstream in reports.iter().flat_map(|report| &report.upstreams) {
@@ -150,11 +151,12 @@ fn list_proxy_problems(reports: &[ProxyReport]) -> Vec<v1::ProxyProblem> {
     problems
 }
 
-/// Lists the problems that a proxy has with one upstream (vendor API), including tenants (customer accounts) that fail.
+/// Lists the problems that a proxy has with one upstream (vendor API), including tenants (customer accounts)
+/// that fail.
 fn upstream_problems(report: &ProxyReport, upstream: &ProxyUpstream) -> Vec<v1::ProxyProblem> {
     let mut problems = Vec::new();
-    // `problem` and `cause` are both problem codes. An upstream that serves many tenants through a template counts as healthy
-    // even if many calls fail. It then leaves `problem` empty, and sets only `cause`.
+    // `problem` and `cause` are both problem codes. An upstream that serves many tenants through a template
+    // counts as healthy even if many calls fail. It then leaves `problem` empty, and sets only `cause`.
     let code = if upstream.problem.is_empty() { &upstream.cause } else { &upstream.problem };
     if !code.is_empty() {
         problems.push(v1::ProxyProblem {
@@ -181,10 +183,11 @@ fn upstream_problems(report: &ProxyReport, upstream: &ProxyUpstream) -> Vec<v1::
     problems
 }
 
-/// Describes the problem that a proxy has with an upstream. The text comes from the proxy's status report, unless the proxy has
-/// stopped reporting.
+/// Describes the problem that a proxy has with an upstream. The text comes from the proxy's status report,
+/// unless the proxy has stopped reporting.
 pub fn proxy_detail(report: &ProxyReport, upstream: &ProxyUpstream) -> String {
-    // For a proxy that has stopped reporting, the leader writes the report itself, and `period` is the length of the silence.
+    // For a proxy that has stopped reporting, the leader writes the report itself, and `period` is the length
+    // of the silence.
     let silent_for = || human(Duration::from_secs(report.period.0 / NANOS_PER_SECOND));
     match upstream.problem.as_str() {
         GONE => format!(
@@ -228,7 +231,8 @@ fn budget(figures: BudgetFigures) -> v1::BudgetFigures {
     figures
 }
 
-/// Takes as many messages as fit into `bytes_max`, so that the response stays within the clients' message size limit.
+/// Takes as many messages as fit into `bytes_max`, so that the response stays within the clients' message
+/// size limit.
 fn take_within_size<M: Message>(messages: impl Iterator<Item = M>, bytes_max: usize) -> Vec<M> {
     let mut bytes = 0;
     messages

@@ -1,4 +1,5 @@
-//! Parses `ReportWork` requests, in which clients report the outcomes of their tasks and records for the metrics.
+//! Parses `ReportWork` requests, in which clients report the outcomes of their tasks and records for the
+//! metrics.
 
 use std::ops::RangeInclusive;
 

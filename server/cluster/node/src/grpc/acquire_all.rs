@@ -1,7 +1,7 @@
 //! `AcquirePermits`: many requests in one message, and all decisions in one response.
 //!
-//! Because the client gets a single response, a granted permit could expire while other requests still wait in the queue. So the
-//! node cancels the waiting requests once any permit has used half of its lifetime.
+//! Because the client gets a single response, a granted permit could expire while other requests still wait
+//! in the queue. So the node cancels the waiting requests once any permit has used half of its lifetime.
 
 use std::{iter, mem, sync::Arc, time::Duration};
 
@@ -26,7 +26,8 @@ use crate::{
     traces::TracedCalls,
 };
 
-/// Asks the leader to decide a batch of requests. They are sent in order, and may wait in the queue at the same time.
+/// Asks the leader to decide a batch of requests. They are sent in order, and may wait in the queue at the
+/// same time.
 pub(super) async fn acquire_all(
     node: &Arc<Node>,
     requests: Vec<v1::AcquirePermitRequest>,
@@ -43,7 +44,8 @@ pub(super) async fn acquire_all(
     let arrived = Deadline::now();
     // Fetch the definitions that are needed to derive a request's operation and cost from its URL path.
     let route_finder = RouteFinder::load(node, requests.iter()).await;
-    // Parse the requests, using each index as the call's id. An invalid request gets its own error, and does not fail the batch.
+    // Parse the requests, using each index as the call's id. An invalid request gets its own error, and does
+    // not fail the batch.
     for (index, request) in requests.into_iter().enumerate() {
         // Start the request's trace span.
         traced.acquire(index as u64, &request);
@@ -72,7 +74,8 @@ async fn collect_decisions(batch: &mut Batch, traced: &mut TracedCalls, unsent: 
     // The earliest time at which a granted permit will have used half of its lifetime.
     let mut cancel_waiting_at: Option<Instant> = None;
     loop {
-        // Wait for more answers. At the deadline, cancel the waiting requests once, and keep collecting the other answers.
+        // Wait for more answers. At the deadline, cancel the waiting requests once, and keep collecting the
+        // other answers.
         let answers = match cancel_waiting_at {
             Some(deadline) => match timeout_at(deadline, batch.next()).await {
                 Ok(answers) => answers,
@@ -104,13 +107,15 @@ fn build_response(
     let decisions: Vec<_> =
         decisions.into_iter().map(|decision| decision.expect("a batch answers all of its calls")).collect();
     if decisions.iter().all(|decision| decision.as_ref().is_err_and(Failure::is_no_leader)) {
-        // Every request of the batch failed because there is no leader, so fail the whole RPC, as `AcquirePermit` would.
+        // Every request of the batch failed because there is no leader, so fail the whole RPC, as
+        // `AcquirePermit` would.
         return Err(ReplicaError::NoLeader.into());
     }
     Ok(v1::AcquirePermitsResponse { results: decisions.into_iter().map(decision_to_wire).collect() })
 }
 
-/// Parses one request of a batch. If it states a URL path, derives missing fields, such as the cost, from that path.
+/// Parses one request of a batch. If it states a URL path, derives missing fields, such as the cost, from
+/// that path.
 fn parse_request(
     node: &Node,
     route_finder: &RouteFinder,
@@ -122,8 +127,8 @@ fn parse_request(
     route_finder.parse_request(node, parser, request, timeout)
 }
 
-/// Holds a batch's decisions until the response is built. If the client cancels the batch before that, dropping this value gives
-/// back the permits that were already granted.
+/// Holds a batch's decisions until the response is built. If the client cancels the batch before that,
+/// dropping this value gives back the permits that were already granted.
 struct UnsentDecisions<'a> {
     node: &'a Node,
     /// One entry for each request, in order. `None` until the request is decided.
@@ -133,7 +138,8 @@ struct UnsentDecisions<'a> {
 impl Drop for UnsentDecisions<'_> {
     fn drop(&mut self) {
         for decision in &self.decisions {
-            // Give back only new permits. A replayed permit was granted to an earlier attempt of the request, and may be in use.
+            // Give back only new permits. A replayed permit was granted to an earlier attempt of the request,
+            // and may be in use.
             if let Some(Ok(answer)) = decision
                 && let Some(grant) = granted_permit(answer)
                 && !grant.replayed
@@ -154,8 +160,8 @@ fn granted_permit(answer: &Answer) -> Option<&v1::GrantedPermit> {
     }
 }
 
-/// Returns how long a granted permit stays usable: until the vendor call must start (`use_within`) or the lease ends, whichever
-/// is sooner. Returns `None` if the response grants no permit.
+/// Returns how long a granted permit stays usable: until the vendor call must start (`use_within`) or the
+/// lease ends, whichever is sooner. Returns `None` if the response grants no permit.
 fn usable_for(answer: &Answer) -> Option<Duration> {
     let granted = granted_permit(answer)?;
     let spans = [granted.use_within, granted.lease].into_iter().flatten();

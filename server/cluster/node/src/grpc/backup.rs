@@ -56,8 +56,8 @@ impl Backups {
         Backups { node, exporting: Arc::new(Semaphore::new(1)) }
     }
 
-    /// Exports the cluster's state as a stream of chunks. This node checks the caller's permission itself, against the tokens in
-    /// the exported state, because there may be no leader to check it.
+    /// Exports the cluster's state as a stream of chunks. This node checks the caller's permission itself,
+    /// against the tokens in the exported state, because there may be no leader to check it.
     ///
     /// With `no_quorum`, exports what this node has, without asking the leader whether that is complete.
     async fn export(&self, no_quorum: bool, timeout: Duration) -> Result<Pieces, Failure> {
@@ -78,15 +78,18 @@ impl Backups {
             return Err(ReplicaError::TokenEnded.into());
         }
 
-        // After catching up, the state has everything that was committed at `began`. With `no_quorum`, no such time is known.
+        // After catching up, the state has everything that was committed at `began`. With `no_quorum`, no
+        // such time is known.
         let confirmed_ago = if no_quorum { None } else { Some(clock::boot().saturating_sub(began)) };
         let cluster = self.node.cluster.clone();
         let encoded = task::spawn_blocking(move || {
             if no_quorum {
-                // Apply all local log entries to the copy, because this node cannot find out which of them were committed.
+                // Apply all local log entries to the copy, because this node cannot find out which of them
+                // were committed.
                 state.apply_whole_log()?;
             }
-            // The blocking task holds the semaphore permit, because it keeps running if the client cancels the export.
+            // The blocking task holds the semaphore permit, because it keeps running if the client cancels
+            // the export.
             state.back_up(&cluster, confirmed_ago).map(|file| (file, export_permit))
         });
         let (file, export_permit) = encoded.await.map_err(|_| ReplicaError::ShuttingDown)??;
@@ -94,7 +97,8 @@ impl Backups {
         Ok(stream_pieces(file, export_permit))
     }
 
-    /// Writes one chunk of a backup file to the Raft log. Only the response to the last chunk has a summary of the restore.
+    /// Writes one chunk of a backup file to the Raft log. Only the response to the last chunk has a summary
+    /// of the restore.
     async fn restore(
         &self,
         request: v1::RestoreBackupRequest,
@@ -115,7 +119,8 @@ impl Backups {
 /// Splits a backup file into a stream of chunks.
 fn stream_pieces(file: Vec<u8>, export_permit: OwnedSemaphorePermit) -> Pieces {
     let pieces = (0..file.len()).step_by(RestorePiece::BYTES_MAX).map(move |begin| {
-        // Move the semaphore permit into the stream, so that no other export starts while this file is in memory.
+        // Move the semaphore permit into the stream, so that no other export starts while this file is in
+        // memory.
         let _held_until_stream_ends = &export_permit;
         let end = file.len().min(begin + RestorePiece::BYTES_MAX);
         Ok(v1::ExportBackupResponse { data: file[begin..end].to_vec() })

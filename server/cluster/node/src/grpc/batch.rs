@@ -1,5 +1,5 @@
-//! Sends a batch of calls to the leader, and converts the replies into gRPC responses. A call here is a request to acquire, renew
-//! or release a permit. `AcquirePermits` and `StreamPermits` both use this module.
+//! Sends a batch of calls to the leader, and converts the replies into gRPC responses. A call here is a
+//! request to acquire, renew or release a permit. `AcquirePermits` and `StreamPermits` both use this module.
 
 use std::{
     collections::HashMap,
@@ -36,15 +36,17 @@ pub struct BatchResponse {
     pub answer: Result<Answer, Failure>,
 }
 
-/// A stream of the responses to a batch of calls, in the order of their decisions. Dropping it cancels the calls still in flight.
+/// A stream of the responses to a batch of calls, in the order of their decisions. Dropping it cancels the
+/// calls still in flight.
 pub struct Batch {
     node: Arc<Node>,
     routed: RoutedBatch,
-    /// A release can include the vendor's response. This map holds the node's interpretation of each such response, by call id,
-    /// until the leader has confirmed the release. The interpretation is then returned to the client.
+    /// A release can include the vendor's response. This map holds the node's interpretation of each such
+    /// response, by call id, until the leader has confirmed the release. The interpretation is then returned
+    /// to the client.
     interpretations: HashMap<u64, Interpretation>,
-    /// Completes when the node shuts down, so that waiting requests can be cancelled and do not delay the shutdown. `None` if no
-    /// call may wait, or if the shutdown has been handled.
+    /// Completes when the node shuts down, so that waiting requests can be cancelled and do not delay the
+    /// shutdown. `None` if no call may wait, or if the shutdown has been handled.
     stopping: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
@@ -71,8 +73,8 @@ impl Batch {
         self.routed.canceller(index)
     }
 
-    /// Cancels the batch's permit requests that are allowed to wait in the queue. `failure_for` builds the error for each of
-    /// them.
+    /// Cancels the batch's permit requests that are allowed to wait in the queue. `failure_for` builds the
+    /// error for each of them.
     pub fn cancel_waiting(&mut self, failure_for: impl Fn(&Call) -> Failure) -> Vec<BatchResponse> {
         let mut answers = Vec::new();
         for (routed, _) in self.routed.cancel_waiting() {

@@ -1,5 +1,5 @@
-//! `CacheService`: lets proxies check whether their cached responses are still valid, and report calls that changed data at the
-//! vendor, which invalidate cached responses.
+//! `CacheService`: lets proxies check whether their cached responses are still valid, and report calls that
+//! changed data at the vendor, which invalidate cached responses.
 
 use std::time::Duration;
 
@@ -56,8 +56,8 @@ impl Cache {
         Cache { node }
     }
 
-    /// Returns which cached responses are still valid. If necessary, first registers or renews the resource as cached
-    /// (`WatchCache`), because the cluster tracks writes only for registered resources.
+    /// Returns which cached responses are still valid. If necessary, first registers or renews the resource
+    /// as cached (`WatchCache`), because the cluster tracks writes only for registered resources.
     async fn check(
         &self,
         request: &v1::CheckCacheRequest,
@@ -67,22 +67,24 @@ impl Cache {
         let deadline = Deadline::after(timeout);
         let mut status = self.status(query.clone(), timeout).await?;
         if status.needs_watch {
-            // The cluster keeps the first `epoch` that it receives, to tell its cache versions from another cluster's. The leader
-            // fills in `team` from the caller's access token.
+            // The cluster keeps the first `epoch` that it receives, to tell its cache versions from another
+            // cluster's. The leader fills in `team` from the caller's access token.
             let watch = WatchCache { team: None, resource: query.resource.clone(), epoch: rand::random() };
-            // Check only for an error. A successful `WatchCache` has the same reply as an invalidation of zero results.
+            // Check only for an error. A successful `WatchCache` has the same reply as an invalidation of
+            // zero results.
             coalesce::invalidate_response(
                 self.node.router.call(Command::WatchCache(watch).into(), deadline.left()).await,
             )?;
             status = self.status(query, deadline.left()).await?;
         }
-        // The code above has registered the resource for caching (`WatchCache`), which sets `validity`. So `validity` is `None`
-        // only if the resource was deleted in between.
+        // The code above has registered the resource for caching (`WatchCache`), which sets `validity`. So
+        // `validity` is `None` only if the resource was deleted in between.
         Ok(cache::validity(status.validity.ok_or(CommandError::ResourceNotFound)?))
     }
 
-    /// Records that a call changed data at the vendor, which invalidates cached responses. First checks whether any responses of
-    /// the resource are cached. For most resources none are, and the report then needs no Raft log entry.
+    /// Records that a call changed data at the vendor, which invalidates cached responses. First checks
+    /// whether any responses of the resource are cached. For most resources none are, and the report then
+    /// needs no Raft log entry.
     async fn report(
         &self,
         request: &v1::ReportWriteRequest,

@@ -15,8 +15,9 @@ use tracing::info;
 use super::rpc::{finish_rpc, timeout};
 use crate::{bearer::is_restricted, convert::cluster, node::Node, status::Failure};
 
-/// When a client asks a node to remove that same node from the cluster, the leader's reply may never arrive. After applying the
-/// removal, the node waits this long for the reply. It must respond to the client before its process exits, so the wait is short.
+/// When a client asks a node to remove that same node from the cluster, the leader's reply may never arrive.
+/// After applying the removal, the node waits this long for the reply. It must respond to the client before
+/// its process exits, so the wait is short.
 const REMOVAL_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Implements `ClusterService`.
@@ -76,7 +77,8 @@ impl Cluster {
         Cluster { node }
     }
 
-    /// The leader that this node knows. Its address is empty if it is unknown, or if clients should not move to the leader.
+    /// The leader that this node knows. Its address is empty if it is unknown, or if clients should not move
+    /// to the leader.
     fn leader(&self) -> Option<v1::GetLeaderResponse> {
         let status = self.node.status.borrow();
         let leader_id = status.leader?;
@@ -89,8 +91,9 @@ impl Cluster {
 
     async fn get(&self, timeout: Duration) -> Result<v1::GetClusterResponse, Failure> {
         let reply = match self.node.router.call(Call::Query(Query::Cluster), timeout).await {
-            // Without a leader, fall back to this node's own view, which helps to diagnose why there is no leader. This skips the
-            // leader's permission check, so exclude callers whose token may not read all resources.
+            // Without a leader, fall back to this node's own view, which helps to diagnose why there is no
+            // leader. This skips the leader's permission check, so exclude callers whose token may not read
+            // all resources.
             Err(ReplicaError::NoLeader) if !is_restricted() => {
                 self.node.router.call_here(Call::Query(Query::ClusterHere), timeout).await
             }
@@ -145,15 +148,16 @@ impl Cluster {
         }
     }
 
-    /// Completes shortly after this node has applied its own removal from the cluster, so that the caller can stop waiting for
-    /// the leader's reply. That reply may never arrive, because the other nodes disconnect and this process soon exits. Never
-    /// completes if `removed` is another node's id.
+    /// Completes shortly after this node has applied its own removal from the cluster, so that the caller can
+    /// stop waiting for the leader's reply. That reply may never arrive, because the other nodes disconnect
+    /// and this process soon exits. Never completes if `removed` is another node's id.
     async fn wait_for_own_removal(&self, removed: NodeId) {
         let mut status = self.node.status.clone();
         let is_this_node_removed =
             |status: &ReplicaStatus| removed == status.id && status.members.removed.contains(&removed);
         if status.wait_for(is_this_node_removed).await.is_err() {
-            // The replica has stopped without this node being removed, so leave the result to the leader's reply.
+            // The replica has stopped without this node being removed, so leave the result to the leader's
+            // reply.
             future::pending::<()>().await;
         }
         sleep(REMOVAL_REPLY_TIMEOUT).await;
@@ -173,7 +177,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a change of the members or the leadership to the leader. A reply of another type is a `mismatch`, an internal error.
+    /// Sends a change of the members or the leadership to the leader. A reply of another type is a
+    /// `mismatch`, an internal error.
     async fn change(&self, call: Call, timeout: Duration) -> Result<MemberChange, Failure> {
         match self.node.router.call(call, timeout).await? {
             Reply::Changed(change) => Ok(change?),

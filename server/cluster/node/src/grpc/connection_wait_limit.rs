@@ -1,5 +1,6 @@
-//! Bounds how many calls of one connection may wait in the queue. A connection carries a bounded number of open calls; if all of
-//! them were waiting for slots, the client could not send the releases that free those slots.
+//! Bounds how many calls of one connection may wait in the queue. A connection carries a bounded number of
+//! open calls; if all of them were waiting for slots, the client could not send the releases that free those
+//! slots.
 
 use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -7,8 +8,9 @@ use parking_lot::Mutex;
 
 use crate::status::Failure;
 
-/// Maximum number of calls on one connection that may wait in the queue; a batch counts as one. This leaves about a thousand of
-/// the connection's HTTP/2 streams ([`tollgate_net::ports`]) for other calls, such as releases.
+/// Maximum number of calls on one connection that may wait in the queue; a batch counts as one. This leaves
+/// about a thousand of the connection's HTTP/2 streams ([`tollgate_net::ports`]) for other calls, such as
+/// releases.
 pub const WAITING_PER_CONNECTION_MAX: usize = 15_360;
 
 /// Counts the waiting calls of each connection.
@@ -25,7 +27,8 @@ pub struct WaitSlot {
 }
 
 impl ConnectionWaitLimit {
-    /// Counts a call that may wait for `max_wait` against its connection's limit. Returns `None` if the call does not wait.
+    /// Counts a call that may wait for `max_wait` against its connection's limit. Returns `None` if the call
+    /// does not wait.
     ///
     /// # Errors
     ///

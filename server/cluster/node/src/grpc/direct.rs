@@ -1,8 +1,9 @@
 //! The entry point of every gRPC request: authenticates the caller, and dispatches the request.
 //!
-//! Most methods go to tonic's generated services. An uncompressed `AcquirePermit` takes a fast path directly to its handler,
-//! because clients send tens of thousands a second, and tonic's router and stream codec cost more than the decision itself.
-//! The fast path raises the throughput of unary calls by about a sixth (`just bench --only "to the leader"`).
+//! Most methods go to tonic's generated services. An uncompressed `AcquirePermit` takes a fast path directly
+//! to its handler, because clients send tens of thousands a second, and tonic's router and stream codec cost
+//! more than the decision itself. The fast path raises the throughput of unary calls by about a sixth
+//! (`just bench --only "to the leader"`).
 
 use std::{
     convert::Infallible,
@@ -59,8 +60,8 @@ impl Service<Request<Body>> for Services {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        // Add the trace id to this request's log lines. Skip that for `AcquirePermit` on the fast path: it logs nothing, and
-        // creating a log span is expensive.
+        // Add the trace id to this request's log lines. Skip that for `AcquirePermit` on the fast path: it
+        // logs nothing, and creating a log span is expensive.
         let context = if takes_fast_path(&request) { None } else { TraceContext::of(request.headers()) };
         match context {
             Some(TraceContext { trace, .. }) => {
@@ -88,8 +89,8 @@ impl Services {
         {
             return self.serve_authenticated(caller, request);
         }
-        // The credential is missing or unknown. The token may be new, so let `identify` catch up with the leader before it
-        // rejects.
+        // The credential is missing or unknown. The token may be new, so let `identify` catch up with the
+        // leader before it rejects.
         let mut services = self.clone();
         Box::pin(async move {
             let remote_peer = RemotePeer::of(request.extensions()).cloned();
@@ -100,7 +101,8 @@ impl Services {
         })
     }
 
-    /// Serves an authenticated request. Calls to the leader then carry the token of `caller`, and the audit log names `caller`.
+    /// Serves an authenticated request. Calls to the leader then carry the token of `caller`, and the audit
+    /// log names `caller`.
     fn serve_authenticated(&mut self, caller: Principal, request: Request<Body>) -> ResponseFuture {
         let may_be_audited = !request.uri().path().starts_with(PERMIT_SERVICE_PREFIX);
         let remote_peer = RemotePeer::of(request.extensions());
@@ -134,7 +136,8 @@ impl Services {
         let (head, body) = request.into_parts();
         let metadata = MetadataMap::from_headers(head.headers);
         let extensions = head.extensions;
-        // The fast path does all its work before it responds, so the token need not stay set while the body is sent.
+        // The fast path does all its work before it responds, so the token need not stay set while the body
+        // is sent.
         Box::pin(bearer::serve_unary(bearer, async move {
             Ok(acquire_on_fast_path(&permits, &metadata, RemotePeer::of(&extensions), body)
                 .await

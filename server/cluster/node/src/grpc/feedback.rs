@@ -18,8 +18,8 @@ use crate::{
     status::Failure,
 };
 
-/// Timeout for reading feedback rules (a resource's settings for interpreting responses) from this node's replica. It is short
-/// because a `StreamPermits` stream sends no responses while it waits.
+/// Timeout for reading feedback rules (a resource's settings for interpreting responses) from this node's
+/// replica. It is short because a `StreamPermits` stream sends no responses while it waits.
 const LOCAL_RULES_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The node's interpretation of the vendor's response that came with a release.
@@ -31,7 +31,8 @@ pub struct Interpretation {
 }
 
 impl Interpretation {
-    /// Counts the vendor's HTTP status in the metrics, and returns the interpretation. Call it after `permit` was released.
+    /// Counts the vendor's HTTP status in the metrics, and returns the interpretation. Call it after `permit`
+    /// was released.
     pub(super) fn finish(self, node: &Node, permit: PermitId) -> v1::ReportFeedbackResponse {
         count_vendor_status(node, self.status);
         if self.response.wait.is_some() {
@@ -47,7 +48,8 @@ pub(super) async fn report(
     request: v1::ReportFeedbackRequest,
     timeout: Duration,
 ) -> Result<v1::ReportFeedbackResponse, Failure> {
-    // An invalid name has no rules to look up. `feedback::report` rejects it below, together with other invalid fields.
+    // An invalid name has no rules to look up. `feedback::report` rejects it below, together with other
+    // invalid fields.
     let resource = ResourceName::new(&visible(&request.resource)).ok();
     // The rules are the same for all API keys of a resource, so the key stays empty.
     let target = resource.map(|resource| CallTarget::Resource { resource, key: Label::default() });
@@ -72,8 +74,9 @@ pub(super) async fn report(
     Ok(response)
 }
 
-/// Gathers the inputs for interpreting a vendor's response: the presets, the time, and the resource's own rules for reading
-/// responses. `target` identifies the resource, by its name or by a permit. The rules are fetched only for valid feedback.
+/// Gathers the inputs for interpreting a vendor's response: the presets, the time, and the resource's own
+/// rules for reading responses. `target` identifies the resource, by its name or by a permit. The rules are
+/// fetched only for valid feedback.
 pub(super) async fn context<'n>(
     node: &'n Node,
     target: Option<CallTarget>,
@@ -92,7 +95,8 @@ pub(super) async fn context<'n>(
 pub(super) fn context_from_rules(node: &Node, rules: FeedbackRules) -> FeedbackContext<'_> {
     let presets = &*node.presets;
     warn_once_if_preset_is_missing(node, &rules);
-    // Pick a jitter that lengthens the vendor's wait by 0% (0) to 10% (1,000), so that clients do not all retry at once.
+    // Pick a jitter that lengthens the vendor's wait by 0% (0) to 10% (1,000), so that clients do not all
+    // retry at once.
     FeedbackContext { presets, received_at: clock::wall(), rules, jitter: rand::random_range(0..=1_000) }
 }
 
@@ -105,7 +109,8 @@ fn warn_once_if_preset_is_missing(node: &Node, rules: &FeedbackRules) {
     }
 }
 
-/// Fetches the rules for many permits from this node in one step. Omits the permits that this node does not know.
+/// Fetches the rules for many permits from this node in one step. Omits the permits that this node does not
+/// know.
 pub(super) async fn fetch_local_rules(
     node: &Node,
     permits: Vec<PermitId>,
@@ -126,8 +131,8 @@ pub(super) async fn fetch_local_rules(
     rules_by_permit
 }
 
-/// Fetches the resource's rules for reading vendor responses from this node, or else from the leader. An error fails the call,
-/// because without the rules the vendor's response could be misinterpreted.
+/// Fetches the resource's rules for reading vendor responses from this node, or else from the leader. An
+/// error fails the call, because without the rules the vendor's response could be misinterpreted.
 async fn fetch_rules(node: &Node, target: CallTarget, timeout: Duration) -> Result<FeedbackRules, Failure> {
     match node.router.call_local_first(Call::Query(Query::FeedbackRulesHere(target)), timeout).await? {
         Reply::FeedbackRules(rules) => Ok(*rules),
@@ -135,8 +140,8 @@ async fn fetch_rules(node: &Node, target: CallTarget, timeout: Duration) -> Resu
     }
 }
 
-/// Counts a vendor's HTTP status in the metrics. All invalid statuses share the label 0, so that clients cannot create unlimited
-/// time series.
+/// Counts a vendor's HTTP status in the metrics. All invalid statuses share the label 0, so that clients
+/// cannot create unlimited time series.
 fn count_vendor_status(node: &Node, status: u32) {
     let status = if (100..=599).contains(&status) { status } else { 0 };
     node.metrics.feedback.get_or_create(&FeedbackLabels { status }).inc();

@@ -1,5 +1,5 @@
-//! Implements `grpc.health.v1`. The node as a whole ("") and the services of its API report readiness. The service `liveness` reports
-//! `SERVING` as long as the process responds.
+//! Implements `grpc.health.v1`. The node as a whole ("") and the services of its API report readiness. The
+//! service `liveness` reports `SERVING` as long as the process responds.
 
 use std::pin::Pin;
 
@@ -39,15 +39,16 @@ impl HealthProbe {
         }
     }
 
-    /// Waits until the service's health status differs from the status `last_reported`, and returns the new status. Returns
-    /// `None` when the node has stopped.
+    /// Waits until the service's health status differs from the status `last_reported`, and returns the new
+    /// status. Returns `None` when the node has stopped.
     async fn next_change(
         &mut self,
         service: &str,
         last_reported: Option<ServingStatus>,
     ) -> Option<ServingStatus> {
         loop {
-            // `draining` and `stopping` are signals: each is "cancelled" when that phase of the shutdown begins.
+            // `draining` and `stopping` are signals: each is "cancelled" when that phase of the shutdown
+            // begins.
             let was_draining = self.node.draining.is_cancelled();
             let current = self.status_of(service);
             if Some(current) != last_reported {
@@ -57,11 +58,11 @@ impl HealthProbe {
             let stopping = self.node.stopping.clone();
             tokio::select! {
                 changed = self.node.status.changed() => changed.ok()?,
-                // A draining node still serves, but reports that it is not ready. Once it drains, this branch would always be
-                // ready.
+                // A draining node still serves, but reports that it is not ready. Once it drains, this branch
+                // would always be ready.
                 () = draining.cancelled(), if !was_draining => {}
-                // The node is shutting down. Report the change to `NOT_SERVING` once; after that the health status cannot change
-                // any more.
+                // The node is shutting down. Report the change to `NOT_SERVING` once; after that the health
+                // status cannot change any more.
                 () = stopping.cancelled() => {
                     if self.status_of(service) == current {
                         return None;

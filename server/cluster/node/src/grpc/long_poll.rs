@@ -1,7 +1,8 @@
 //! Long polls: attempts of a permit request that end early, while the request keeps its place in the queue.
 //!
-//! A load balancer takes a request that is silent for a minute for a dead node. So clients split a long wait into short
-//! attempts with one request id. The leader sees the whole `max_wait`, and passes the place from each attempt to the next.
+//! A load balancer takes a request that is silent for a minute for a dead node. So clients split a long wait
+//! into short attempts with one request id. The leader sees the whole `max_wait`, and passes the place from
+//! each attempt to the next.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -17,7 +18,8 @@ use tonic::metadata::MetadataMap;
 
 use crate::router::{RoutedCall, Router};
 
-/// How long a request stays in the queue after its poll has ended. The client's next attempt must arrive within this time.
+/// How long a request stays in the queue after its poll has ended. The client's next attempt must arrive
+/// within this time.
 const PLACE_KEPT_FOR: Duration = Duration::from_secs(2);
 
 const LENGTH_MS: &str = "tollgate-long-poll-ms";
@@ -53,7 +55,8 @@ pub(super) async fn route(router: Router, mut routed: RoutedCall, length: Durati
     }
     tokio::spawn(async move {
         sleep(PLACE_KEPT_FOR).await;
-        // This cancels the request. If it has been granted since, and no later attempt has its permit, the permit is given back.
+        // This cancels the request. If it has been granted since, and no later attempt has its permit, the
+        // permit is given back.
         drop(routing);
     });
     Ok(Reply::end_of_long_poll(waited))

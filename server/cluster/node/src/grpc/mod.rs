@@ -1,5 +1,6 @@
-//! The public gRPC API, with one file per service. A service parses the request ([`crate::convert`]), sends a call to the leader
-//! ([`crate::router`]), and responds. One table maps every error to a gRPC status ([`crate::status`]).
+//! The public gRPC API, with one file per service. A service parses the request ([`crate::convert`]), sends a
+//! call to the leader ([`crate::router`]), and responds. One table maps every error to a gRPC status
+//! ([`crate::status`]).
 
 mod acquire_all;
 mod backup;

@@ -8,11 +8,13 @@ use tollgate_replica::call::{Call, Query, Reply};
 use crate::node::Node;
 use crate::status::Failure;
 
-/// Maximum number of resource names that one query fetches as candidates for a "did you mean" suggestion. For the unknown name
-/// `hubspot/acm`, the first query fetches names that start with `hubspot/`, and the second fetches names that start with `h`.
+/// Maximum number of resource names that one query fetches as candidates for a "did you mean" suggestion. For
+/// the unknown name `hubspot/acm`, the first query fetches names that start with `hubspot/`, and the second
+/// fetches names that start with `h`.
 const COMPARED_MAX: u32 = 100;
 
-/// Returns `result`. If it is a "resource not found" error, adds the most similar resource name to the message.
+/// Returns `result`. If it is a "resource not found" error, adds the most similar resource name to the
+/// message.
 pub async fn suggest_similar_name<T>(
     node: &Node,
     name: &str,
@@ -28,7 +30,8 @@ pub async fn suggest_similar_name<T>(
     Err(failure)
 }
 
-/// Finds a resource with a similar name. A suggestion is optional, so this gives up if another search is running or a query fails.
+/// Finds a resource with a similar name. A suggestion is optional, so this gives up if another search is
+/// running or a query fails.
 async fn find_similar_name(node: &Node, name: &str, timeout: Duration) -> Option<String> {
     let _search_permit = node.name_suggestion_slot.try_acquire().ok()?;
     let first_segment = name.find('/').map_or("", |end| &name[..=end]);
@@ -39,7 +42,8 @@ async fn find_similar_name(node: &Node, name: &str, timeout: Duration) -> Option
             after: None,
             prefix: prefix.to_owned(),
             max: COMPARED_MAX,
-            // An empty `within` means all resources. The leader narrows it to those that the caller's token may read.
+            // An empty `within` means all resources. The leader narrows it to those that the caller's token
+            // may read.
             within: vec![],
             with_instances: false,
         };

@@ -1,5 +1,5 @@
-//! `OverviewService`: serves a summary of all resources and proxies, receives the proxies' status reports, and relays operators'
-//! requests to the proxies.
+//! `OverviewService`: serves a summary of all resources and proxies, receives the proxies' status reports,
+//! and relays operators' requests to the proxies.
 
 use std::time::Duration;
 
@@ -102,7 +102,8 @@ impl Overview {
         self.shared.page(selection(request)?, timeout).await
     }
 
-    /// Passes a proxy's status report to the leader. The response carries any operator requests that are queued for that proxy.
+    /// Passes a proxy's status report to the leader. The response carries any operator requests that are
+    /// queued for that proxy.
     async fn forward_proxy_report(
         &self,
         request: v1::ReportProxyRequest,
@@ -116,8 +117,8 @@ impl Overview {
         }
     }
 
-    /// Reserves an OAuth refresh token for one proxy. An empty response means success. Otherwise the response names the proxy
-    /// that is using the token, or has already replaced it (`is_spent`).
+    /// Reserves an OAuth refresh token for one proxy. An empty response means success. Otherwise the response
+    /// names the proxy that is using the token, or has already replaced it (`is_spent`).
     async fn reserve_refresh_token(
         &self,
         request: v1::ClaimRefreshRequest,
@@ -146,7 +147,8 @@ impl Overview {
         }
     }
 
-    /// Queues an operator's request on the leader. A proxy receives the request in the response to its next status report.
+    /// Queues an operator's request on the leader. A proxy receives the request in the response to its next
+    /// status report.
     async fn ask_proxies(
         &self,
         request: Result<ProxyRequest, Invalid>,

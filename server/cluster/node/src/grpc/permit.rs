@@ -58,7 +58,8 @@ impl Permits {
         Permits { node: Arc::new(node), connection_wait_limit: ConnectionWaitLimit::default() }
     }
 
-    /// Serves `AcquirePermit`. Both tonic's generated service and the faster hand-written path in `direct.rs` call this.
+    /// Serves `AcquirePermit`. Both tonic's generated service and the faster hand-written path in `direct.rs`
+    /// call this.
     pub(super) async fn acquire(
         &self,
         metadata: &MetadataMap,
@@ -82,7 +83,8 @@ impl Permits {
         let call = self.parse_acquire(metadata, &route_finder, request, timeout);
 
         let result = match (call, wait_slot) {
-            // Keep `_wait_slot` until the leader has decided, so that the request counts against its connection's limit.
+            // Keep `_wait_slot` until the leader has decided, so that the request counts against its
+            // connection's limit.
             (Ok(mut call), Ok(_wait_slot)) => {
                 // Add the automatic retries of the client's gRPC library to the request's attempt number.
                 call.count_automatic_retries(previous_attempts(metadata));
@@ -97,7 +99,8 @@ impl Permits {
         finish_rpc(&self.node, "AcquirePermit", result)
     }
 
-    /// Parses a unary request. If it states a URL path, derives missing fields, such as the cost, from that path.
+    /// Parses a unary request. If it states a URL path, derives missing fields, such as the cost, from that
+    /// path.
     fn parse_acquire(
         &self,
         metadata: &MetadataMap,
@@ -228,8 +231,8 @@ impl PermitService for Permits {
     }
 }
 
-/// Asks the leader to decide one permit request. Rarely used branches box their futures, to keep this function's future small:
-/// the node stores one such future for every request in flight.
+/// Asks the leader to decide one permit request. Rarely used branches box their futures, to keep this
+/// function's future small: the node stores one such future for every request in flight.
 async fn ask_leader_for_permit(
     node: &Node,
     call: Call,
@@ -262,7 +265,8 @@ async fn ask_leader_for_permit(
     }
 }
 
-/// Builds the `AcquirePermit` response, and records its metrics. `elapsed` is the time since the request arrived.
+/// Builds the `AcquirePermit` response, and records its metrics. `elapsed` is the time since the request
+/// arrived.
 pub(super) fn acquire_response(
     node: &Node,
     request: &Acquire,
@@ -311,7 +315,8 @@ pub(super) async fn release(
     earlier_attempts: u32,
     timeout: Duration,
 ) -> Result<v1::ReleasePermitResponse, Failure> {
-    // The permit's resource has the rules for reading the vendor's response. `parse_release` rejects a malformed id below.
+    // The permit's resource has the rules for reading the vendor's response. `parse_release` rejects a
+    // malformed id below.
     let permit = permit::parse_id(&request.permit_id).ok();
     let deadline = Deadline::after(timeout);
     let context =
@@ -322,7 +327,8 @@ pub(super) async fn release(
     call.name_session_if_cancellation(session.as_ref());
 
     let reply = node.router.call(call, deadline.left()).await;
-    // This runs only if the release succeeded. It yields nothing if the release included no response of the vendor.
+    // This runs only if the release succeeded. It yields nothing if the release included no response of the
+    // vendor.
     let finish_interpretation = || Some(interpretation?.finish(node, permit?));
     decision::release_response(reply, finish_interpretation).map_err(|failure| failure.with_missing_name(&id))
 }
@@ -360,8 +366,8 @@ pub(super) fn check_count(field: &str, count: usize) -> Result<(), Invalid> {
     }
 }
 
-/// Rejects the request of a single-call RPC if it exceeds [`UNARY_BYTES_MAX`]. The gRPC layer's own size limit is higher, because
-/// it must allow batches.
+/// Rejects the request of a single-call RPC if it exceeds [`UNARY_BYTES_MAX`]. The gRPC layer's own size
+/// limit is higher, because it must allow batches.
 fn check_size(message: &impl Message) -> Result<(), Invalid> {
     match message.encoded_len() {
         0..=UNARY_BYTES_MAX => Ok(()),

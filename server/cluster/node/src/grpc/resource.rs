@@ -156,8 +156,8 @@ impl Resources {
         Ok(stored)
     }
 
-    /// Parses and validates a definition. Rejects it if this node has no preset for its vendor, so that the mistake shows now and
-    /// not when the first vendor response is reported.
+    /// Parses and validates a definition. Rejects it if this node has no preset for its vendor, so that the
+    /// mistake shows now and not when the first vendor response is reported.
     fn parse_definition(&self, wire: v1::Resource) -> Result<Resource, Failure> {
         let resource = message::definition(wire)?;
         let vendor = resource.feedback.vendor.as_str();
@@ -198,8 +198,8 @@ impl Resources {
         }
     }
 
-    /// Replaces a resource's definition. The request must state the generation (version number) that the client read, so that it
-    /// cannot overwrite a concurrent update.
+    /// Replaces a resource's definition. The request must state the generation (version number) that the
+    /// client read, so that it cannot overwrite a concurrent update.
     async fn update(
         &self,
         request: v1::UpdateResourceRequest,
@@ -221,7 +221,8 @@ impl Resources {
         Ok(stored)
     }
 
-    /// Reads the resource that an update replaces. An error must fail the update, or the audit log would not list its changes.
+    /// Reads the resource that an update replaces. An error must fail the update, or the audit log would not
+    /// list its changes.
     async fn read_before_update(
         &self,
         name: &ResourceName,
@@ -294,7 +295,8 @@ impl Resources {
     ) -> Result<v1::GetResourceUsageResponse, Failure> {
         let query = usage::query(&request)?;
         match self.node.router.call(Call::Query(query), timeout).await? {
-            // `figures` come from the limiter. `troubles` are the failures, waits and proxy reports that the leader has seen.
+            // `figures` come from the limiter. `troubles` are the failures, waits and proxy reports that the
+            // leader has seen.
             Reply::Usage(figures, troubles) => {
                 let figures = *figures.ok_or_else(|| not_found(&request.name))?;
                 let name = figures.stored.resource.name.clone();
@@ -336,7 +338,8 @@ impl Resources {
     }
 }
 
-/// Builds the command that replaces `current` with `resource`. `generation` is the version that the client has read.
+/// Builds the command that replaces `current` with `resource`. `generation` is the version that the client
+/// has read.
 fn update_command(current: Option<Box<StoredResource>>, resource: Resource, generation: u64) -> Command {
     match current {
         // An instance has no definition of its own. So send a create command, whose
@@ -349,7 +352,8 @@ fn update_command(current: Option<Box<StoredResource>>, resource: Resource, gene
             let changes = changes(current.resource, resource.clone());
             Command::from(UpdateResource { resource, generation, changes })
         }
-        // There is no definition to compare with. The limiter rejects a missing resource or a stale generation.
+        // There is no definition to compare with. The limiter rejects a missing resource or a stale
+        // generation.
         _ => Command::from(UpdateResource { resource, generation, changes: Default::default() }),
     }
 }

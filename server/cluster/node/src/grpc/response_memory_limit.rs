@@ -1,9 +1,10 @@
 //! Bounds the memory of large responses that clients do not read.
 //!
-//! A page of resources, or a resource's usage, takes up to 2 MiB and stays in memory until the client has read it. A connection can
-//! have 16,384 streams. A client that sends a request on each and opens no flow-control window would hold gigabytes, while still
-//! acknowledging every ping. So the number of such responses in flight is limited: a further call waits briefly, then fails as
-//! overloaded. A response that is not read in time is dropped, so that one client cannot block the others.
+//! A page of resources, or a resource's usage, takes up to 2 MiB and stays in memory until the client has
+//! read it. A connection can have 16,384 streams. A client that sends a request on each and opens no
+//! flow-control window would hold gigabytes, while still acknowledging every ping. So the number of such
+//! responses in flight is limited: a further call waits briefly, then fails as overloaded. A response that is
+//! not read in time is dropped, so that one client cannot block the others.
 
 use std::{
     convert::Infallible,
@@ -30,14 +31,15 @@ use crate::status::Failure;
 /// Maximum number of large responses in flight.
 const RESPONSES_MAX: usize = 32;
 
-/// How long a call waits before it fails as overloaded, if the node already holds the maximum number of large unsent responses.
+/// How long a call waits before it fails as overloaded, if the node already holds the maximum number of large
+/// unsent responses.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a client may take to read a response. Any usable link transfers 2 MiB in less time.
 const READ_MAX: Duration = Duration::from_secs(20);
 
-/// A response is passed to the connection in chunks of at most this size. The node can free a response that the client does not
-/// read, but not the chunk that the connection already holds, so chunks are small.
+/// A response is passed to the connection in chunks of at most this size. The node can free a response that
+/// the client does not read, but not the chunk that the connection already holds, so chunks are small.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// Wraps a service whose responses may be large, and limits how many are in memory.
@@ -107,7 +109,8 @@ impl UnreadBody {
         })
     }
 
-    /// Returns the next chunk as a copy. A slice would keep the whole response buffer alive in the connection.
+    /// Returns the next chunk as a copy. A slice would keep the whole response buffer alive in the
+    /// connection.
     fn next_chunk(&mut self) -> Frame<Bytes> {
         let chunk_bytes = self.rest_of_frame.len().min(CHUNK_BYTES);
         Frame::data(self.rest_of_frame.copy_to_bytes(chunk_bytes).to_vec().into())

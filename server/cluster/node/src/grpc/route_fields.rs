@@ -1,7 +1,8 @@
 //! Fills the fields that a permit request leaves empty from the route of its vendor call.
 //!
-//! A route in a vendor's preset says, for example, that `POST /search` is the operation `search` and costs 2. The operation is
-//! filled first, because it selects the limits. Those limits then decide whether a subject is needed, and cap the price.
+//! A route in a vendor's preset says, for example, that `POST /search` is the operation `search` and costs 2.
+//! The operation is filled first, because it selects the limits. Those limits then decide whether a subject
+//! is needed, and cap the price.
 
 use tollgate_limiter::{Acquire, Dimension, FromRoute, Label, Limit, Resource, Scope};
 use tollgate_vendors::route::{Match, UNKNOWN_SUBJECT, operation_matches};
@@ -9,12 +10,13 @@ use tollgate_vendors::route::{Match, UNKNOWN_SUBJECT, operation_matches};
 /// A route may derive values from the body of a vendor call, but the node never sees that body.
 const NO_BODY: &[u8] = &[];
 
-/// Fills the empty fields of a request, and returns which ones it has filled. It derives nothing that would make the resource
-/// reject the request.
+/// Fills the empty fields of a request, and returns which ones it has filled. It derives nothing that would
+/// make the resource reject the request.
 pub(super) fn fill_from_route(acquire: &mut Acquire, route: &Match, resource: &Resource) -> FromRoute {
     let mut derived = FromRoute { idempotent: route.settings.is_idempotent(), ..FromRoute::default() };
     let route_operation = route.operation.as_deref().unwrap_or_default();
-    // Use the route's operation only if the resource knows it. An unknown operation would select no limit and no cost.
+    // Use the route's operation only if the resource knows it. An unknown operation would select no limit and
+    // no cost.
     if acquire.operation.is_empty() && knows_operation(resource, route_operation) {
         acquire.operation = Label::new(route_operation).unwrap_or_default();
         derived.operation = true;
@@ -24,7 +26,8 @@ pub(super) fn fill_from_route(acquire: &mut Acquire, route: &Match, resource: &R
         fill_subject(acquire, route, &mut derived);
     }
 
-    // Skip the route's price if the client named a different operation, because the client knows its call better.
+    // Skip the route's price if the client named a different operation, because the client knows its call
+    // better.
     if acquire.operation.is_empty() || acquire.operation.as_str() == route_operation {
         fill_price(acquire, route, resource, &mut derived);
     }
@@ -52,7 +55,8 @@ fn fill_subject(acquire: &mut Acquire, route: &Match, derived: &mut FromRoute) {
     derived.subject = !acquire.subject.is_empty();
 }
 
-/// Fills in the cost (0 means unset) and the amount. Caps both at the smallest limit, which could never grant more.
+/// Fills in the cost (0 means unset) and the amount. Caps both at the smallest limit, which could never grant
+/// more.
 fn fill_price(acquire: &mut Acquire, route: &Match, resource: &Resource, derived: &mut FromRoute) {
     let (cost, amount) = route.price(NO_BODY);
     if acquire.cost == 0
@@ -83,8 +87,8 @@ fn limits_for<'a>(resource: &'a Resource, operation: &Label) -> impl Iterator<It
     })
 }
 
-/// The amount of the smallest rate limit that counts `operation` in `dimension`, such as LLM tokens. With `None`, considers the
-/// limits that count the cost of calls.
+/// The amount of the smallest rate limit that counts `operation` in `dimension`, such as LLM tokens. With
+/// `None`, considers the limits that count the cost of calls.
 fn smallest_limit(resource: &Resource, operation: &Label, dimension: Option<&Dimension>) -> Option<u64> {
     limits_for(resource, operation)
         .filter(|limit| limit.dimension.as_ref() == dimension && limit.kind.concurrency().is_none())
@@ -94,8 +98,8 @@ fn smallest_limit(resource: &Resource, operation: &Label, dimension: Option<&Dim
 
 /// Whether to charge the route's `price` to a limit of this `capacity`.
 ///
-/// The price of a batch or a GraphQL query is only an upper bound, because the real cost depends on the body. If it took more than
-/// a tenth of a limit, a few small calls would block all others.
+/// The price of a batch or a GraphQL query is only an upper bound, because the real cost depends on the body.
+/// If it took more than a tenth of a limit, a few small calls would block all others.
 fn should_charge(route: &Match, price: u64, capacity: u64) -> bool {
     let cost_depends_on_query = route.settings.reserve_at.is_some();
     let is_upper_bound = route.settings.batch == Some(true) || cost_depends_on_query;

@@ -1,10 +1,13 @@
-//! Derives the operation, subject and cost of a permit request from the HTTP `method` and `path` of its vendor call.
+//! Derives the operation, subject and cost of a permit request from the HTTP `method` and `path` of its
+//! vendor call.
 //!
-//! A vendor's preset has a table of routes. A route says, for example, that `POST /search` is the operation `search` and costs 2.
-//! The node looks routes up so that clients need no copy of that table. A handler calls `RouteFinder::load` once per message, and
-//! then `parse_request` for each request. This file finds the route, and `route_fields.rs` fills in the fields.
+//! A vendor's preset has a table of routes. A route says, for example, that `POST /search` is the operation
+//! `search` and costs 2. The node looks routes up so that clients need no copy of that table. A handler calls
+//! `RouteFinder::load` once per message, and then `parse_request` for each request. This file finds the
+//! route, and `route_fields.rs` fills in the fields.
 //!
-//! The path may hold secrets and personal data, so only the fields that are derived from it leave this module.
+//! The path may hold secrets and personal data, so only the fields that are derived from it leave this
+//! module.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -65,8 +68,9 @@ impl HttpCall {
         let override_header = None;
         let overriding_method = method_override::of(&self.method, override_header, query);
         let mut route = routes.find_overridden(&self.method, overriding_method.as_ref(), path, query);
-        // Drop the route's claim that the call is idempotent or read-only if the node cannot be sure. The vendor may or may not
-        // honour a method override, and a GraphQL request may have a mutation in its body, which the node does not see.
+        // Drop the route's claim that the call is idempotent or read-only if the node cannot be sure. The
+        // vendor may or may not honour a method override, and a GraphQL request may have a mutation in its
+        // body, which the node does not see.
         if overriding_method.is_some() || path.contains("graphql") {
             if route.settings.idempotent == Some(true) {
                 route.settings.idempotent = None;
@@ -77,7 +81,8 @@ impl HttpCall {
     }
 }
 
-/// Finds the routes for the requests of one message. It holds the definitions of their resources, sorted by name.
+/// Finds the routes for the requests of one message. It holds the definitions of their resources, sorted by
+/// name.
 #[derive(Default)]
 pub struct RouteFinder(Vec<(ResourceName, Lookup)>);
 
@@ -108,7 +113,8 @@ impl RouteFinder {
         RouteFinder(found)
     }
 
-    /// Parses a request whose RPC has `timeout` left. If it states a URL path, derives its missing fields from that path.
+    /// Parses a request whose RPC has `timeout` left. If it states a URL path, derives its missing fields
+    /// from that path.
     pub fn parse_request(
         &self,
         node: &Node,
@@ -122,15 +128,15 @@ impl RouteFinder {
         Ok(call)
     }
 
-    /// Completes a parsed request from the route of `http`. Fails if the definition could not be read, because the call would
-    /// otherwise escape the limits of its route.
+    /// Completes a parsed request from the route of `http`. Fails if the definition could not be read,
+    /// because the call would otherwise escape the limits of its route.
     pub fn apply(&self, node: &Node, call: &mut Call, http: Option<HttpCall>) -> Result<(), Failure> {
         let (Some(http), Call::Command { command: Command::Acquire(acquire), .. }) = (http, call) else {
             return Ok(());
         };
         let acquire = Arc::make_mut(acquire);
-        // `from_route` marks the derived fields, so that the limiter recognises a retry even if the retry derives other values.
-        // Older log versions cannot store it.
+        // `from_route` marks the derived fields, so that the limiter recognises a retry even if the retry
+        // derives other values. Older log versions cannot store it.
         let marks_derived_fields =
             node.status.borrow().log_version >= LogVersion::ROUTE_DERIVED_FIELDS_ARE_MARKED;
         let mut derived = self.fill_from_routes_of_resource(node, acquire, &http)?;
@@ -139,7 +145,8 @@ impl RouteFinder {
             acquire.alternatives[index].from_route = marks_derived_fields.then_some(derived_for_alternative);
             derived.subject |= derived_for_alternative.subject;
         }
-        // The endpoint is a label that groups similar calls. `of_path` returns only valid labels, so the default is never used.
+        // The endpoint is a label that groups similar calls. `of_path` returns only valid labels, so the
+        // default is never used.
         if acquire.endpoint.is_empty() {
             let (path, _query) = http.path_and_query();
             acquire.endpoint = Label::new(&endpoint::of_path(&http.method, path)).unwrap_or_default();
@@ -148,8 +155,8 @@ impl RouteFinder {
         Ok(())
     }
 
-    /// Fills the empty fields of `acquire.alternatives[index]`, and returns which fields it has filled. An alternative is another
-    /// resource that may grant the request, and it may have different routes.
+    /// Fills the empty fields of `acquire.alternatives[index]`, and returns which fields it has filled. An
+    /// alternative is another resource that may grant the request, and it may have different routes.
     fn fill_alternative(
         &self,
         node: &Node,
@@ -170,7 +177,8 @@ impl RouteFinder {
         Ok(derived)
     }
 
-    /// Fills the empty fields of `acquire` from the routes of `acquire.resource`, and returns which fields it has filled.
+    /// Fills the empty fields of `acquire` from the routes of `acquire.resource`, and returns which fields it
+    /// has filled.
     fn fill_from_routes_of_resource(
         &self,
         node: &Node,

@@ -16,16 +16,18 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The maximum timeout. A longer `grpc-timeout` is reduced to this.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
-/// Bounds on how long before the client's deadline the node responds. The margin is a tenth of the timeout, within these bounds.
+/// Bounds on how long before the client's deadline the node responds. The margin is a tenth of the timeout,
+/// within these bounds.
 ///
-/// At the deadline, the client's gRPC library fails the call without details, so the node responds earlier with a specific error.
-/// The minimum covers late timers on a busy node, and network delay. A margin above the maximum would waste time that the cluster
-/// could use.
+/// At the deadline, the client's gRPC library fails the call without details, so the node responds earlier
+/// with a specific error. The minimum covers late timers on a busy node, and network delay. A margin above
+/// the maximum would waste time that the cluster could use.
 const RESPONSE_MARGIN_MIN: Duration = Duration::from_millis(5);
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(100);
 
-/// A permit request stops waiting in the queue shortly before its RPC times out, so that the leader's denial can still reach the
-/// node that the client called. This margin is a tenth of the timeout, clamped to these bounds.
+/// A permit request stops waiting in the queue shortly before its RPC times out, so that the leader's denial
+/// can still reach the node that the client called. This margin is a tenth of the timeout, clamped to these
+/// bounds.
 const DENIAL_MARGIN_MIN: Duration = Duration::from_millis(10);
 const DENIAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 
@@ -34,16 +36,19 @@ const LEADER: &str = "tollgate-leader";
 const LEADER_ID: &str = "tollgate-leader-id";
 const TERM: &str = "tollgate-term";
 
-/// Returns the time available for a call that does not queue: its `grpc-timeout`, less a margin for the response.
+/// Returns the time available for a call that does not queue: its `grpc-timeout`, less a margin for the
+/// response.
 pub fn timeout(metadata: &MetadataMap) -> Duration {
     timeout_with_wait(metadata, Duration::ZERO)
 }
 
-/// Returns the time available for a call that may queue for `max_wait`: its `grpc-timeout`, less a margin for the response.
+/// Returns the time available for a call that may queue for `max_wait`: its `grpc-timeout`, less a margin for
+/// the response.
 pub fn timeout_with_wait(metadata: &MetadataMap, max_wait: Duration) -> Duration {
     let stated = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.to_str().ok()?));
     let timeout = stated.map_or(TIMEOUT_DEFAULT + max_wait, |stated| stated.min(TIMEOUT_MAX));
-    // Cap the margin at half the timeout, so that even a very short timeout leaves the leader time to decide the call.
+    // Cap the margin at half the timeout, so that even a very short timeout leaves the leader time to decide
+    // the call.
     timeout - (timeout / 10).clamp(RESPONSE_MARGIN_MIN, RESPONSE_MARGIN_MAX).min(timeout / 2)
 }
 
@@ -76,8 +81,8 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     }
 }
 
-/// Converts a call's result into a response or an error status. Counts the call in the metrics, and names the current leader in
-/// the response metadata.
+/// Converts a call's result into a response or an error status. Counts the call in the metrics, and names the
+/// current leader in the response metadata.
 pub fn finish_rpc<T>(
     node: &Node,
     method: &'static str,

@@ -1,9 +1,10 @@
-//! `StreamPermits`: a message of the client holds many calls, and a message of the server many responses, which are sent as
-//! the calls are decided.
+//! `StreamPermits`: a message of the client holds many calls, and a message of the server many responses,
+//! which are sent as the calls are decided.
 //!
-//! The connection polls one stream of responses, and that also reads the calls: no task is spawned, and nothing is queued
-//! besides the open calls. This gives back-pressure: when the client reads slowly, the stream is not polled, and no more
-//! calls are read. When the client disconnects, the stream is dropped, and that cancels every open call.
+//! The connection polls one stream of responses, and that also reads the calls: no task is spawned, and
+//! nothing is queued besides the open calls. This gives back-pressure: when the client reads slowly, the
+//! stream is not polled, and no more calls are read. When the client disconnects, the stream is dropped, and
+//! that cancels every open call.
 
 use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -38,8 +39,9 @@ use crate::{
 /// The response stream of `StreamPermits`.
 pub type Answers = Pin<Box<dyn Stream<Item = Result<v1::StreamPermitsResponse, Status>> + Send>>;
 
-/// Serves a stream of calls, and returns the stream of their responses. `earlier_attempts` is how many times the client's gRPC
-/// library has already tried to open this stream. If it is not 0, any call on the stream may be a retry.
+/// Serves a stream of calls, and returns the stream of their responses. `earlier_attempts` is how many times
+/// the client's gRPC library has already tried to open this stream. If it is not 0, any call on the stream
+/// may be a retry.
 pub fn serve(
     node: &Arc<Node>,
     calls: Streaming<v1::StreamPermitsRequest>,
@@ -82,7 +84,8 @@ struct StreamState {
 enum Phase {
     /// The node reads calls and answers them.
     Reading,
-    /// The client has closed its side, or the node is shutting down. The node only answers the calls in flight.
+    /// The client has closed its side, or the node is shutting down. The node only answers the calls in
+    /// flight.
     Draining,
     /// Every call is answered, or the stream has failed.
     Ended,
@@ -113,8 +116,8 @@ impl StreamState {
                         return Some(Err(status));
                     }
                 }
-                // Poll `self.in_flight` even if no call is in flight. It may still hold the retry future of a cancelled call, and
-                // only polling frees that future.
+                // Poll `self.in_flight` even if no call is in flight. It may still hold the retry future of a
+                // cancelled call, and only polling frees that future.
                 answers = self.in_flight.next(), if is_reading || !self.in_flight.is_empty() => {
                     return Some(Ok(v1::StreamPermitsResponse { answers, ..Default::default() }));
                 }
@@ -132,8 +135,8 @@ impl StreamState {
         None
     }
 
-    /// Returns the leader's address if the client should be redirected to it. Updates `self.announced_leader`, so that each
-    /// change of leader is announced only once.
+    /// Returns the leader's address if the client should be redirected to it. Updates
+    /// `self.announced_leader`, so that each change of leader is announced only once.
     fn take_leader_change(&mut self) -> Option<String> {
         let status = self.node.status.borrow();
         let leader = status.leader?;
@@ -146,8 +149,8 @@ impl StreamState {
         Some(member.client_address.clone())
     }
 
-    /// Starts the calls in a client's message, and cancels the calls that it lists as cancelled. Stops reading at the end of the
-    /// stream.
+    /// Starts the calls in a client's message, and cancels the calls that it lists as cancelled. Stops
+    /// reading at the end of the stream.
     async fn handle_message(
         &mut self,
         message: Result<Option<v1::StreamPermitsRequest>, Status>,
@@ -187,8 +190,9 @@ impl StreamState {
         Ok(())
     }
 
-    /// Parses one call, and counts it as open. Usually returns the call, which is then sent to the leader in a batch. If this node
-    /// lacks the rules for the vendor's response in a release, this method starts that release on its own and returns `None`.
+    /// Parses one call, and counts it as open. Usually returns the call, which is then sent to the leader in
+    /// a batch. If this node lacks the rules for the vendor's response in a release, this method starts that
+    /// release on its own and returns `None`.
     fn admit_call(
         &mut self,
         call: v1::StreamCall,
@@ -283,7 +287,8 @@ fn parse_timeout(given: Option<prost_types::Duration>, max_wait: Duration) -> Re
     fields.finish(Some(span.map_or(TIMEOUT_DEFAULT + max_wait, |span| Duration::from_nanos(span.0))))
 }
 
-/// Maps the transport's `OUT_OF_RANGE` for an oversized message to `INVALID_ARGUMENT`, which the API documents.
+/// Maps the transport's `OUT_OF_RANGE` for an oversized message to `INVALID_ARGUMENT`, which the API
+/// documents.
 fn oversize_as_invalid_argument(status: Status) -> Status {
     match status.code() {
         Code::OutOfRange => Failure::from(Invalid::field("(message)", status.message())).into_status(),

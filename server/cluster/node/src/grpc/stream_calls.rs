@@ -1,5 +1,6 @@
-//! Tracks the calls in flight on one `StreamPermits` stream, and limits their number. A call is a request to acquire, renew or
-//! release a permit. It is open until it has a response, and the client can cancel it by its id.
+//! Tracks the calls in flight on one `StreamPermits` stream, and limits their number. A call is a request to
+//! acquire, renew or release a permit. It is open until it has a response, and the client can cancel it by
+//! its id.
 
 use std::{
     collections::HashMap,
@@ -24,16 +25,18 @@ use super::{
 };
 use crate::{node::Node, open_calls::OpenCalls, router::RoutedCall, status::Failure, traces::TracedCalls};
 
-/// Maximum number of calls in flight on one stream, not counting those that may wait in the queue. At the limit, the node stops
-/// reading from the stream, which gives back-pressure.
+/// Maximum number of calls in flight on one stream, not counting those that may wait in the queue. At the
+/// limit, the node stops reading from the stream, which gives back-pressure.
 const OPEN_MAX: usize = 10_000;
 
-/// A response message is full once its stored vendor call results reach this size. (A request can receive another client's result
-/// instead of a permit.) Clients accept messages of up to 4 MiB, and the other fields are small.
+/// A response message is full once its stored vendor call results reach this size. (A request can receive
+/// another client's result instead of a permit.) Clients accept messages of up to 4 MiB, and the other fields
+/// are small.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of permit requests on one stream that may wait in the queue. At the limit, the node rejects further such
-/// requests but keeps reading the stream, because later messages may release the slots that the queued requests need.
+/// Maximum number of permit requests on one stream that may wait in the queue. At the limit, the node rejects
+/// further such requests but keeps reading the stream, because later messages may release the slots that the
+/// queued requests need.
 pub const WAITING_MAX: usize = 10_000;
 
 /// The calls of a stream that have no response yet.
@@ -67,13 +70,14 @@ impl StreamCalls {
         }
     }
 
-    /// Starts the trace span of a call that has just arrived. Call it before the call is sent to the leader or rejected.
+    /// Starts the trace span of a call that has just arrived. Call it before the call is sent to the leader
+    /// or rejected.
     pub fn begin_span(&mut self, id: u64, call: Option<&stream_call::Call>) {
         self.traced.begin(id, call);
     }
 
-    /// Whether the next message can be read: even its maximum of `CALLS_MAX` calls would stay within the limit on calls in
-    /// flight.
+    /// Whether the next message can be read: even its maximum of `CALLS_MAX` calls would stay within the
+    /// limit on calls in flight.
     pub fn has_room(&self) -> bool {
         self.open_calls.room() >= CALLS_MAX
     }
@@ -89,8 +93,8 @@ impl StreamCalls {
     ///
     /// `OVERLOADED` if it may wait in the queue, and [`WAITING_MAX`] calls of this stream do so already.
     pub fn admit(&mut self, may_wait: bool) -> Result<(), Failure> {
-        // Only the limit on waiting permit requests can be exceeded here. Other calls always fit, because the stream reads a
-        // message only when `has_room` is true.
+        // Only the limit on waiting permit requests can be exceeded here. Other calls always fit, because the
+        // stream reads a message only when `has_room` is true.
         if self.open_calls.admit(may_wait) {
             Ok(())
         } else {
@@ -114,8 +118,9 @@ impl StreamCalls {
         self.batches.push(batch);
     }
 
-    /// Starts a call on its own instead of in a batch. Use it for a call that takes several steps, such as a release whose
-    /// feedback rules must come from the leader. The call must not wait in the queue, and `admit` must already have counted it.
+    /// Starts a call on its own instead of in a batch. Use it for a call that takes several steps, such as a
+    /// release whose feedback rules must come from the leader. The call must not wait in the queue, and
+    /// `admit` must already have counted it.
     pub fn start_single(&mut self, id: u64, call: BoxFuture<'static, BatchResponse>) {
         let (handle, registration) = AbortHandle::new_pair();
         self.single.push(Abortable::new(call, registration));
@@ -140,7 +145,8 @@ impl StreamCalls {
         self.traced.forget(id);
     }
 
-    /// Waits for responses, and returns as many ready responses as fit into one message. This method is cancel safe.
+    /// Waits for responses, and returns as many ready responses as fit into one message. This method is
+    /// cancel safe.
     pub async fn next(&mut self) -> Vec<v1::StreamAnswer> {
         poll_fn(|context| self.poll_responses(context)).await;
         let for_later_messages = self.unsent_answers.split_off(count_fitting(&self.unsent_answers));
@@ -188,8 +194,8 @@ fn count_fitting(answers: &[v1::StreamAnswer]) -> usize {
     count
 }
 
-/// Returns the size of the stored vendor call result in a response, or 0 if there is none. A response has such a result when the
-/// client reuses another client's call instead of getting a permit.
+/// Returns the size of the stored vendor call result in a response, or 0 if there is none. A response has
+/// such a result when the client reuses another client's call instead of getting a permit.
 fn result_length(answer: &v1::StreamAnswer) -> usize {
     match &answer.answer {
         Some(Answer::Acquired(v1::AcquirePermitResponse { decision: Some(Decision::Result(shared)) })) => {

@@ -1,4 +1,5 @@
-//! `TokenService`: manages the access tokens with which clients authenticate to Tollgate, and their permissions.
+//! `TokenService`: manages the access tokens with which clients authenticate to Tollgate, and their
+//! permissions.
 
 use std::time::Duration;
 
@@ -88,8 +89,8 @@ impl Tokens {
         }
     }
 
-    /// Returns the quota (`share_percent`) that the tokens of a team share. The team's newest unexpired token sets this quota.
-    /// Returns `None` if the team has no unexpired token.
+    /// Returns the quota (`share_percent`) that the tokens of a team share. The team's newest unexpired token
+    /// sets this quota. Returns `None` if the team has no unexpired token.
     async fn share_of_team(&self, team: &TokenName, timeout: Duration) -> Result<Option<u32>, Failure> {
         self.node.access.catch_up_as_node(timeout).await?;
         let tokens = self.node.status.borrow().tokens.clone();
@@ -99,8 +100,8 @@ impl Tokens {
         Ok(team_tokens.last().map(|(_, token)| token.share_percent))
     }
 
-    /// Lists the unexpired tokens from this node's state, after catching up with the leader's log. Catching up sends a query to
-    /// the leader, which also checks the caller's permission.
+    /// Lists the unexpired tokens from this node's state, after catching up with the leader's log. Catching
+    /// up sends a query to the leader, which also checks the caller's permission.
     async fn list(&self, timeout: Duration) -> Result<v1::ListTokensResponse, Failure> {
         self.node.access.catch_up_as_caller(timeout).await?;
         let tokens = self.node.status.borrow().tokens.clone();
@@ -125,8 +126,9 @@ impl Tokens {
         }
     }
 
-    /// Looks up the access token with the given secret. `allowed` says whether the token may get permits for `resource` or, if no
-    /// resource is named, whether it may read everything. An unknown secret gets an empty response, not an error.
+    /// Looks up the access token with the given secret. `allowed` says whether the token may get permits for
+    /// `resource` or, if no resource is named, whether it may read everything. An unknown secret gets an
+    /// empty response, not an error.
     async fn check(&self, request: v1::CheckTokenRequest) -> Result<v1::CheckTokenResponse, Failure> {
         let v1::CheckTokenRequest { secret, resource } = request;
         let resource = match resource.as_str() {
@@ -166,8 +168,9 @@ impl Tokens {
     }
 }
 
-/// Builds the `CheckToken` response for the administrator's token. At a proxy, this token may read and administer everything. It
-/// may not make vendor calls, because the proxy would store the token with those calls.
+/// Builds the `CheckToken` response for the administrator's token. At a proxy, this token may read and
+/// administer everything. It may not make vendor calls, because the proxy would store the token with those
+/// calls.
 fn administrator_response(allowed: bool) -> v1::CheckTokenResponse {
     let permissions = [v1::Permission::Reading, v1::Permission::Administration].map(i32::from).to_vec();
     let name = "administrator".to_owned();

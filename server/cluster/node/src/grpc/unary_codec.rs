@@ -1,5 +1,5 @@
-//! Decodes the request and encodes the response of `AcquirePermit`, for the fast path in `direct.rs`. Each body holds exactly one
-//! uncompressed gRPC message.
+//! Decodes the request and encodes the response of `AcquirePermit`, for the fast path in `direct.rs`. Each
+//! body holds exactly one uncompressed gRPC message.
 
 use std::{
     mem,
@@ -59,7 +59,8 @@ fn length_with_prefix(mut bytes: &[u8], bytes_max: usize) -> Result<Option<usize
     Ok(Some(PREFIX_BYTES + length))
 }
 
-/// Reads the next data frame. Returns `None` at the end of the body, and for trailers, which have no meaning in a request.
+/// Reads the next data frame. Returns `None` at the end of the body, and for trailers, which have no meaning
+/// in a request.
 async fn next_frame(body: &mut Body) -> Result<Option<Bytes>, Status> {
     let frame = body.frame().await.transpose()?;
     Ok(frame.and_then(|frame| frame.into_data().ok()))
@@ -78,7 +79,8 @@ impl ResponseBody {
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
         // Mark the message as uncompressed.
         bytes.put_u8(0);
-        // The cast is safe: every part of the response has a size limit far below 4 GiB, including a stored vendor call result.
+        // The cast is safe: every part of the response has a size limit far below 4 GiB, including a stored
+        // vendor call result.
         bytes.put_u32(length as u32);
         message.encode_raw(&mut bytes);
         ResponseBody::BeforeMessage(bytes.into())

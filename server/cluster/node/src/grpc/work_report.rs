@@ -1,5 +1,5 @@
-//! `ReportWork`: clients report the outcomes of their tasks and records. This node counts them in its metrics, or the leader does
-//! if this node does not know the resource yet.
+//! `ReportWork`: clients report the outcomes of their tasks and records. This node counts them in its
+//! metrics, or the leader does if this node does not know the resource yet.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Blocks cross-site requests. Otherwise any web page could use its visitor's browser to call a node that does not require access
-//! tokens. [`tollgate_net::browser`] explains the checks.
+//! Blocks cross-site requests. Otherwise any web page could use its visitor's browser to call a node that
+//! does not require access tokens. [`tollgate_net::browser`] explains the checks.
 
 use axum::{
     extract::{Request, State},
@@ -13,8 +13,8 @@ use tonic::Status;
 use super::{SharedState, dashboard, machine_names::MACHINE, refusal_response};
 use crate::node::Node;
 
-/// Middleware that refuses requests from web pages of other sites. The dashboard's files are served under any host name, so that
-/// the dashboard can explain how to allow that name.
+/// Middleware that refuses requests from web pages of other sites. The dashboard's files are served under any
+/// host name, so that the dashboard can explain how to allow that name.
 pub async fn refuse_cross_site(State(state): State<SharedState>, request: Request, next: Next) -> Response {
     match cross_site_error(&state.node, &request) {
         Some(status) if !dashboard::is_file_request(&request) => refusal_response(&request, status),
@@ -22,8 +22,9 @@ pub async fn refuse_cross_site(State(state): State<SharedState>, request: Reques
     }
 }
 
-/// Returns an error status if a gRPC call comes from a web page of another site. gRPC uses POST, for which browsers always send
-/// `Origin`, so a call without that header comes from a program and needs no further check.
+/// Returns an error status if a gRPC call comes from a web page of another site. gRPC uses POST, for which
+/// browsers always send `Origin`, so a call without that header comes from a program and needs no further
+/// check.
 pub fn cross_site_grpc_error<B>(node: &Node, request: &Request<B>) -> Option<Status> {
     if request.headers().contains_key(header::ORIGIN) { cross_site_error(node, request) } else { None }
 }

@@ -1,10 +1,12 @@
 //! The DNS names of this machine, from its local configuration files.
 //!
-//! A DNS lookup cannot replace this: in a DNS rebinding attack, the attacker's name does resolve to this machine.
+//! A DNS lookup cannot replace this: in a DNS rebinding attack, the attacker's name does resolve to this
+//! machine.
 
 use std::{fs, sync::LazyLock};
 
-/// The host names of this machine, read once from its local configuration files. Empty on a system without those files.
+/// The host names of this machine, read once from its local configuration files. Empty on a system without
+/// those files.
 pub static MACHINE: LazyLock<MachineNames> = LazyLock::new(|| {
     // A source that cannot be read adds no names, which only makes the check of host names stricter.
     let host_name = whoami::hostname().unwrap_or_default();
@@ -42,8 +44,8 @@ impl MachineNames {
         MachineNames { names, search_domains }
     }
 
-    /// Whether `name` is one of this machine's host names or is listed in `configured`. The name may end in a DNS search domain:
-    /// `node1.corp` matches `node1` if `corp` is a search domain.
+    /// Whether `name` is one of this machine's host names or is listed in `configured`. The name may end in a
+    /// DNS search domain: `node1.corp` matches `node1` if `corp` is a search domain.
     pub fn contains<'a>(&'a self, name: &str, configured: impl Iterator<Item = &'a str>) -> bool {
         let without_search_domain = match name.split_once('.') {
             Some((short, domain))

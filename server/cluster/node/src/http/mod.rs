@@ -1,8 +1,8 @@
-//! The HTTP side of the client port: the Connect protocol ([`connect`]) for Tollgate's clients, plain JSON routes ([`plain`]) for
-//! people and HTTP tools, and the [`dashboard`].
+//! The HTTP side of the client port: the Connect protocol ([`connect`]) for Tollgate's clients, plain JSON
+//! routes ([`plain`]) for people and HTTP tools, and the [`dashboard`].
 //!
-//! The routes call the gRPC services ([`rpc`]), so they have the same validation, deadlines and metrics. Requests from web pages of
-//! other sites are blocked ([`browser`]).
+//! The routes call the gRPC services ([`rpc`]), so they have the same validation, deadlines and metrics.
+//! Requests from web pages of other sites are blocked ([`browser`]).
 
 mod browser;
 mod connect;
@@ -46,7 +46,8 @@ use tower_http::{
 
 use crate::{grpc, node::Node};
 
-/// Minimum response size in bytes for compression. For smaller responses, compression costs more time than it saves.
+/// Minimum response size in bytes for compression. For smaller responses, compression costs more time than it
+/// saves.
 const COMPRESSED_FROM: u16 = 2_048;
 
 /// Excludes Connect streams from compression, which would delay their messages.
@@ -99,7 +100,8 @@ async fn not_found(request: extract::Request) -> response::Response {
     refusal_response(&request, Status::not_found(problem))
 }
 
-/// Builds the error response for a request that is refused before routing, in the Connect or plain format that its path uses.
+/// Builds the error response for a request that is refused before routing, in the Connect or plain format
+/// that its path uses.
 fn refusal_response(request: &extract::Request, status: Status) -> response::Response {
     if connect::is_call(request.uri().path()) {
         connect::refusal_response(request.headers(), &status)

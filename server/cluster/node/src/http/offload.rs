@@ -1,4 +1,5 @@
-//! Serializes and compresses large responses on a blocking thread, so that they do not delay permits on the connection threads.
+//! Serializes and compresses large responses on a blocking thread, so that they do not delay permits on the
+//! connection threads.
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -23,8 +24,9 @@ pub async fn json(build_value: impl FnOnce() -> Value + Send + 'static) -> Respo
     response
 }
 
-/// Reads the whole body of a response from `json` on a blocking thread. The compression layer has wrapped that body, and
-/// compresses it while it is read, so this keeps compression off the connection thread. Returns other responses unchanged.
+/// Reads the whole body of a response from `json` on a blocking thread. The compression layer has wrapped
+/// that body, and compresses it while it is read, so this keeps compression off the connection thread.
+/// Returns other responses unchanged.
 pub async fn compress(response: http::Response<Body>) -> http::Response<Body> {
     if response.extensions().get::<LargeInMemory>().is_none() {
         return response;

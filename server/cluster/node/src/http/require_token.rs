@@ -9,8 +9,9 @@ use tollgate_net::accept::RemotePeer;
 
 use super::{SharedState, connect, dashboard, plain::Error};
 
-/// Middleware that refuses unauthenticated callers. It skips Connect calls, which the gRPC services authenticate. It also skips the
-/// dashboard's files, which contain no cluster data, and which a browser needs before it can send a token.
+/// Middleware that refuses unauthenticated callers. It skips Connect calls, which the gRPC services
+/// authenticate. It also skips the dashboard's files, which contain no cluster data, and which a browser
+/// needs before it can send a token.
 pub async fn require_token(State(state): State<SharedState>, request: Request, next: Next) -> Response {
     let access = &state.node.access;
     let is_exempt = connect::is_call(request.uri().path()) || dashboard::is_file_request(&request);

@@ -1,6 +1,7 @@
 //! Calls a gRPC method of this node from within the process.
 //!
-//! The Connect and plain JSON routes use this, so that they share the gRPC services' authentication, validation and metrics.
+//! The Connect and plain JSON routes use this, so that they share the gRPC services' authentication,
+//! validation and metrics.
 
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ pub async fn call(
     }
     let (response_head, body) = send(grpc, request).await.into_parts();
     let body = body.collect().await?;
-    // Look for the gRPC status in the trailers, and then in the headers, where a call that fails immediately puts it.
+    // Look for the gRPC status in the trailers, and then in the headers, where a call that fails immediately
+    // puts it.
     let status = body.trailers().and_then(Status::from_header_map);
     let status = status.or_else(|| Status::from_header_map(&response_head.headers));
     match status {
@@ -60,7 +62,8 @@ pub async fn call(
     }
 }
 
-/// Calls the streaming method at the path of `head`. Both `request_body` and the response body use gRPC's message framing.
+/// Calls the streaming method at the path of `head`. Both `request_body` and the response body use gRPC's
+/// message framing.
 pub async fn open(grpc: grpc::Services, head: &Parts, request_body: Body) -> Response<Body> {
     send(grpc, grpc_request(head.uri.path(), head, request_body)).await
 }
@@ -97,7 +100,8 @@ fn grpc_request(path: &str, head: &Parts, body: Body) -> Request<Body> {
     request
 }
 
-/// Formats a `grpc-timeout` value: at most 8 digits and a unit, which is `m` for milliseconds or `S` for seconds.
+/// Formats a `grpc-timeout` value: at most 8 digits and a unit, which is `m` for milliseconds or `S` for
+/// seconds.
 fn grpc_timeout(timeout: Duration) -> HeaderValue {
     let millis = timeout.as_millis();
     let text = if millis < 100_000_000 {

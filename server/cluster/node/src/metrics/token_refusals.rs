@@ -1,4 +1,5 @@
-//! Counts the requests that were refused for exceeding a token's quota. Each token has a time series until it is revoked.
+//! Counts the requests that were refused for exceeding a token's quota. Each token has a time series until it
+//! is revoked.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,7 +19,8 @@ pub struct TokenLabels {
     pub token: String,
 }
 
-/// Counts, for each token, the requests that were rejected because the token had used up its share of the cluster's capacity.
+/// Counts, for each token, the requests that were rejected because the token had used up its share of the
+/// cluster's capacity.
 #[derive(Clone, Debug, Default)]
 pub struct TokenRefusals {
     /// The metric family to register.

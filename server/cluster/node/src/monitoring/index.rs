@@ -1,4 +1,5 @@
-//! The index page of the monitoring port. It links to the dashboard, because people often look for the dashboard on this port.
+//! The index page of the monitoring port. It links to the dashboard, because people often look for the
+//! dashboard on this port.
 
 use axum::{
     extract::State,
@@ -20,8 +21,8 @@ const ROUTES: &str = "/metrics  for Prometheus\n\
                       /livez    200 while the process answers\n\
                       /readyz   200 while this node should be sent calls";
 
-/// Serves the index page, as HTML to browsers and as text to others. The error page for a caller without a token links to the
-/// dashboard too, because browsers send no token to this port.
+/// Serves the index page, as HTML to browsers and as text to others. The error page for a caller without a
+/// token links to the dashboard too, because browsers send no token to this port.
 pub async fn page(State(node): State<Node>, head: Parts) -> Response {
     let refused = access_error(&node, &head.headers, RemotePeer::of(&head.extensions)).await;
     let (leader, client_address) = {
@@ -71,8 +72,8 @@ fn text_page(text: &str, dashboard_url: Option<&str>) -> String {
     }
 }
 
-/// Returns the host name that the request was sent to, with the port of `address`. The node's own host name is not used: the
-/// caller may be unable to resolve it, and an unauthenticated caller must not learn it.
+/// Returns the host name that the request was sent to, with the port of `address`. The node's own host name
+/// is not used: the caller may be unable to resolve it, and an unauthenticated caller must not learn it.
 fn with_request_host(address: &str, head: &Parts) -> Option<String> {
     let called = match head.uri.authority() {
         Some(authority) => authority.clone(),

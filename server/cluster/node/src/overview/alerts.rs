@@ -1,9 +1,10 @@
 //! Finds the alerts in a snapshot of all resources and proxies.
 //!
-//! This file gathers the facts about each resource for `ListAlerts`. `tollgate_presentation::alerts` decides which facts raise an
-//! alert.
+//! This file gathers the facts about each resource for `ListAlerts`. `tollgate_presentation::alerts` decides
+//! which facts raise an alert.
 //!
-//! A resource is *stopped* while it grants nothing. A *pause* is one cause of that. A *quota* is a limit for a day or longer.
+//! A resource is *stopped* while it grants nothing. A *pause* is one cause of that. A *quota* is a limit for
+//! a day or longer.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use super::{
 
 const ALERTS_MAX: usize = 1_000;
 
-/// Returns the alerts for the resources that the caller's access token may see, or for all resources if `token` is `None`. The
-/// problems of an instance are reported under the name of its template.
+/// Returns the alerts for the resources that the caller's access token may see, or for all resources if
+/// `token` is `None`. The problems of an instance are reported under the name of its template.
 pub fn select(snapshot: &OverviewSnapshot, traffic: &Traffic, token: Option<&Token>) -> Vec<Alert> {
     let by_name = visible_entries_by_alert_name(snapshot, token);
     let proxies = all_proxies(&snapshot.proxies, token);
@@ -46,7 +47,8 @@ pub fn select(snapshot: &OverviewSnapshot, traffic: &Traffic, token: Option<&Tok
     sort_and_truncate(found)
 }
 
-/// Groups the entries that the token may see: an instance under its template's name, and any other entry under its own name.
+/// Groups the entries that the token may see: an instance under its template's name, and any other entry
+/// under its own name.
 fn visible_entries_by_alert_name<'a>(
     snapshot: &'a OverviewSnapshot,
     token: Option<&Token>,
@@ -79,8 +81,8 @@ fn by_resource(proxies: &[ProxyOverview]) -> BTreeMap<&str, Vec<&ProxyOverview>>
     by_resource
 }
 
-/// Adds up the problems of a resource and of its instances. `entries` may lack the template's own entry, because an access token
-/// may see instances without seeing their template.
+/// Adds up the problems of a resource and of its instances. `entries` may lack the template's own entry,
+/// because an access token may see instances without seeing their template.
 fn combined_health(snapshot: &OverviewSnapshot, entries: &[&ResourceEntry]) -> ResourceHealth<'static> {
     let resource_entry = entries.iter().find(|entry| entry.template.is_none());
     let mut sum = resource_entry.map(|entry| resource_health(snapshot, entry)).unwrap_or_default();
@@ -92,7 +94,8 @@ fn combined_health(snapshot: &OverviewSnapshot, entries: &[&ResourceEntry]) -> R
 
 /// Adds the problems of one tenant's instance to its template.
 fn add_instance(template: &mut ResourceHealth<'_>, instance: ResourceHealth<'_>) {
-    // Count the tenant as failing or as stopped, but not as both. A stop of the whole template is not counted per tenant.
+    // Count the tenant as failing or as stopped, but not as both. A stop of the whole template is not counted
+    // per tenant.
     if instance.keeps_failing() {
         template.tenants.failing += 1;
     } else if counts_as_stopped(&instance) && !template.is_stopped {

@@ -1,4 +1,5 @@
-//! Reads a resource's condition from the limiter's figures: whether it is paused, blocked by the vendor, or near a limit.
+//! Reads a resource's condition from the limiter's figures: whether it is paused, blocked by the vendor, or
+//! near a limit.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use tollgate_presentation::{
 };
 use tollgate_proto::v1::{GrantState, ResourceOverview};
 
-/// Whether the whole resource is paused, and not because the vendor has asked for a wait. A pause of the whole resource has
-/// an empty `key`.
+/// Whether the whole resource is paused, and not because the vendor has asked for a wait. A pause of the
+/// whole resource has an empty `key`.
 pub fn is_paused_by_operator(figures: &ResourceFigures) -> bool {
     let mut reasons = figures.stopped.iter().map(|(_, reason)| reason);
     figures.vendor_wait.is_none()
@@ -18,7 +19,8 @@ pub fn is_paused_by_operator(figures: &ResourceFigures) -> bool {
 }
 
 pub fn has_long_vendor_wait(figures: &ResourceFigures) -> bool {
-    // The vendor can make all calls wait (`vendor_wait`), or only some, such as those of one operation (`refused_wait`).
+    // The vendor can make all calls wait (`vendor_wait`), or only some, such as those of one operation
+    // (`refused_wait`).
     let longest_wait = figures.vendor_wait.max(figures.refused_wait);
     longest_wait.is_some_and(|wait| Duration::from_nanos(wait.0) > SOON)
 }
@@ -45,8 +47,8 @@ pub fn full_limit(row: &ResourceOverview, figures: &ResourceFigures) -> Option<F
     })
 }
 
-/// A cheap check of whether the overview may have to highlight a resource. It is true for every resource that is stopped,
-/// failing or near a limit, and for some others.
+/// A cheap check of whether the overview may have to highlight a resource. It is true for every resource that
+/// is stopped, failing or near a limit, and for some others.
 pub fn may_need_attention(figures: &ResourceFigures) -> bool {
     let mut counters = figures.limits.iter().flat_map(|(limit, _)| &limit.counters);
     !figures.stopped.is_empty() || figures.has_circuit_failures || counters.any(is_near_limit)

@@ -1,8 +1,9 @@
 //! Computes the overview once per node, and shares it among all requests for a short time.
 //!
-//! The node builds a [`snapshot`] from a copy of its own state on a blocking thread. The leader adds only the data
-//! that is not in the log. Each request selects its page from the snapshot, filtered by its token's permissions ([`page`]). So the
-//! replica's thread copies its state at most once a second, and answers one small query per request.
+//! The node builds a [`snapshot`] from a copy of its own state on a blocking thread. The leader adds only the
+//! data that is not in the log. Each request selects its page from the snapshot, filtered by its token's
+//! permissions ([`page`]). So the replica's thread copies its state at most once a second, and answers one
+//! small query per request.
 
 mod alerts;
 mod conditions;
@@ -41,8 +42,9 @@ use crate::{bearer, convert::history, node::Node, status::Failure};
 /// Minimum time for which a snapshot is cached.
 const CACHE_TTL_MIN: Duration = Duration::from_secs(1);
 
-/// The overview's snapshot of all resources is cached for at least this many times its build time. For example, a snapshot that
-/// took 300 ms to build is cached for 3 s. So rebuilding uses at most a tenth of a core.
+/// The overview's snapshot of all resources is cached for at least this many times its build time. For
+/// example, a snapshot that took 300 ms to build is cached for 3 s. So rebuilding uses at most a tenth of a
+/// core.
 const CACHE_TTL_PER_BUILD_TIME: u32 = 10;
 
 const ANYONE_CREATES_TOKENS: &str = "A proxy requires tokens, but anyone who reaches this node can create one. \
@@ -51,8 +53,8 @@ const ANYONE_CREATES_TOKENS: &str = "A proxy requires tokens, but anyone who rea
 /// Serves overview pages from a snapshot of all resources that the node caches briefly.
 pub struct SharedOverview {
     node: Node,
-    /// The cached snapshot of all resources. A timer task holds the strong reference, so the memory is freed when requests stop.
-    /// The lock lets only one request at a time build or read it.
+    /// The cached snapshot of all resources. A timer task holds the strong reference, so the memory is freed
+    /// when requests stop. The lock lets only one request at a time build or read it.
     cache: Arc<Mutex<Weak<OverviewSnapshot>>>,
 }
 
@@ -62,8 +64,8 @@ impl SharedOverview {
         SharedOverview { node, cache: Arc::default() }
     }
 
-    /// Returns the page that the current request's token may see. Fails if the leader is unreachable, even if a snapshot of the
-    /// resources is cached.
+    /// Returns the page that the current request's token may see. Fails if the leader is unreachable, even if
+    /// a snapshot of the resources is cached.
     pub async fn page(
         &self,
         selection: Selection,
@@ -104,15 +106,15 @@ impl SharedOverview {
         let token = bearer::token().map(|id| self.token_if_allowed_to_read(id)).transpose()?;
         let reading = async {
             let cache = self.cache.clone().lock_owned().await;
-            // Spawn a task, so that the snapshot of the resources is finished and cached for the next caller even if this caller
-            // cancels.
+            // Spawn a task, so that the snapshot of the resources is finished and cached for the next caller
+            // even if this caller cancels.
             join_task(tokio::spawn(read_snapshot(self.node.clone(), cache, extract, token, deadline))).await?
         };
         deadline.bound(reading).await.unwrap_or_else(|| Err(ReplicaError::NoAnswer.into()))
     }
 
-    /// Returns the token if it has read permission. Call it after this node has applied the leader's log, so that every
-    /// acknowledged revocation is known.
+    /// Returns the token if it has read permission. Call it after this node has applied the leader's log, so
+    /// that every acknowledged revocation is known.
     fn token_if_allowed_to_read(&self, id: TokenId) -> Result<Token, ReplicaError> {
         let token = self.node.status.borrow().tokens.get(id).cloned();
         let token = token.filter(|token| !token.has_ended(clock::wall())).ok_or(ReplicaError::TokenEnded)?;
@@ -124,8 +126,9 @@ impl SharedOverview {
     }
 }
 
-/// Runs `extract` on the cached snapshot, on a blocking thread. Builds and caches a new snapshot first if the cache has expired.
-/// The cache stays locked throughout, so that concurrent requests wait for this snapshot instead of building their own.
+/// Runs `extract` on the cached snapshot, on a blocking thread. Builds and caches a new snapshot first if the
+/// cache has expired. The cache stays locked throughout, so that concurrent requests wait for this snapshot
+/// instead of building their own.
 async fn read_snapshot<T: Send + 'static>(
     node: Node,
     mut cache: OwnedMutexGuard<Weak<OverviewSnapshot>>,
@@ -167,13 +170,14 @@ async fn build_snapshot(node: Node, timeout: Duration) -> Result<Arc<OverviewSna
 fn keep_alive(snapshot: Arc<OverviewSnapshot>, build_time: Duration) {
     tokio::spawn(async move {
         sleep(CACHE_TTL_MIN.max(build_time * CACHE_TTL_PER_BUILD_TIME)).await;
-        // Drop the expired snapshot of the resources on a blocking thread, because freeing a large one would stall a connection
-        // thread.
+        // Drop the expired snapshot of the resources on a blocking thread, because freeing a large one would
+        // stall a connection thread.
         spawn_blocking(move || drop(snapshot));
     });
 }
 
-/// Awaits a task. A failed join is reported as a shutdown, because tasks are cancelled only when the node stops.
+/// Awaits a task. A failed join is reported as a shutdown, because tasks are cancelled only when the node
+/// stops.
 async fn join_task<T>(task: JoinHandle<T>) -> Result<T, ReplicaError> {
     task.await.map_err(|_| ReplicaError::ShuttingDown)
 }

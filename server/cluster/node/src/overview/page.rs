@@ -1,8 +1,8 @@
 //! Selects a page of the overview from a snapshot of all resources, by the request's filters and its token's
 //! permissions.
 //!
-//! If a template is listed, its instances are
-//! folded into its row. The rows are then sorted by urgency, and only the rows on the requested page are built in full.
+//! If a template is listed, its instances are folded into its row. The rows are then sorted by urgency, and
+//! only the rows on the requested page are built in full.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use super::{
 /// The filters and paging of an overview request.
 #[derive(Debug)]
 pub struct Selection {
-    /// Selects resources whose names start with this prefix. The overview's totals also count only these resources.
+    /// Selects resources whose names start with this prefix. The overview's totals also count only these
+    /// resources.
     pub prefix: String,
     /// Selects the instances of this template, also for the totals.
     pub template: Option<ResourceName>,
@@ -48,7 +49,8 @@ impl Selection {
     }
 }
 
-/// The point in the overview's list of resources at which a page ended. The list is sorted by urgency (`rank`) and then by name.
+/// The point in the overview's list of resources at which a page ended. The list is sorted by urgency
+/// (`rank`) and then by name.
 ///
 /// As a page token, it is written `RANK:NAME`, or just `NAME` if the resource needs no attention.
 #[derive(Debug)]
@@ -122,7 +124,8 @@ pub fn select(
     }
 }
 
-/// Returns the rows of the requested page, and the token of the next page. The token is empty on the last page.
+/// Returns the rows of the requested page, and the token of the next page. The token is empty on the last
+/// page.
 fn paginate<'a>(sorted: &'a [Row<'a>], selection: &Selection) -> (&'a [Row<'a>], String) {
     let first = match &selection.after {
         Some(after) => sorted.partition_point(|row| after.has_passed(row)),
@@ -138,14 +141,16 @@ fn paginate<'a>(sorted: &'a [Row<'a>], selection: &Selection) -> (&'a [Row<'a>],
 }
 
 fn total_up(visible: &[&ResourceEntry]) -> OverviewTotals {
-    // Split the total into resources and instances. Only entries that are folded into a template's row count as instances.
+    // Split the total into resources and instances. Only entries that are folded into a template's row count
+    // as instances.
     let resources = rows(visible, |_| true).len() as u64;
     let entry_totals = totals(visible.iter().map(|entry| entry.summary));
     OverviewTotals { resources, instances: entry_totals.resources - resources, ..entry_totals }
 }
 
-/// Creates a row for each entry that `is_wanted` accepts. If a template has a row, its instances are folded into that row
-/// instead. This relies on `entries` being sorted by name, which puts a template before its instances.
+/// Creates a row for each entry that `is_wanted` accepts. If a template has a row, its instances are folded
+/// into that row instead. This relies on `entries` being sorted by name, which puts a template before its
+/// instances.
 fn rows<'a>(entries: &[&'a ResourceEntry], is_wanted: impl Fn(&ResourceEntry) -> bool) -> Vec<Row<'a>> {
     let mut rows: Vec<Row<'a>> = Vec::new();
     let mut row_by_template = BTreeMap::<&ResourceName, usize>::new();
@@ -163,8 +168,9 @@ fn rows<'a>(entries: &[&'a ResourceEntry], is_wanted: impl Fn(&ResourceEntry) ->
 }
 
 impl<'a> Row<'a> {
-    /// Folds an instance into its template's row. The row takes the instance's rank if that is more urgent (lower). A stopped
-    /// instance counts only as failing, so that it does not sort the whole template among the stopped resources.
+    /// Folds an instance into its template's row. The row takes the instance's rank if that is more urgent
+    /// (lower). A stopped instance counts only as failing, so that it does not sort the whole template among
+    /// the stopped resources.
     fn add_instance(&mut self, instance: &'a ResourceEntry) {
         let failing_at_worst = instance.summary.rank().max(Summary::FAILING_RANK);
         self.rank = self.rank.min(failing_at_worst);

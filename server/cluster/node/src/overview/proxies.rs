@@ -1,4 +1,5 @@
-//! Builds the overview's proxy rows from the proxies' reports. Each upstream (a proxy's route to one resource) gets one row.
+//! Builds the overview's proxy rows from the proxies' reports. Each upstream (a proxy's route to one
+//! resource) gets one row.
 
 use tollgate_definitions::message::duration;
 use tollgate_limiter::{ResourceName, Token};
@@ -16,14 +17,15 @@ const PROXY_ROWS_MAX: usize = 1_000;
 /// Maximum number of proxy rows that include their list of bulk imports.
 const ROWS_WITH_IMPORTS_MAX: usize = 100;
 
-/// Maximum number of proxy rows that include their list of dead letters (deferred calls that have failed permanently).
+/// Maximum number of proxy rows that include their list of dead letters (deferred calls that have failed
+/// permanently).
 const ROWS_WITH_LETTERS_MAX: usize = 50;
 
 /// Maximum number of failing tenants that a proxy row names.
 const FAILING_TENANTS_MAX: usize = 3;
 
-/// Builds the proxy rows, with problems first. A row for a template sums up all its instances, so it is shown only if the access
-/// token may see all of them.
+/// Builds the proxy rows, with problems first. A row for a template sums up all its instances, so it is shown
+/// only if the access token may see all of them.
 pub fn select(
     reports: &[ProxyReport],
     prefix: &str,

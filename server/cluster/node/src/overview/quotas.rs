@@ -8,7 +8,8 @@ use tollgate_limiter::{
 };
 use tollgate_presentation::{alerts::Quota, why::SOON};
 
-/// Returns a resource's quotas: the counters of its enforced limits of a day or longer. Skips unused counters.
+/// Returns a resource's quotas: the counters of its enforced limits of a day or longer. Skips unused
+/// counters.
 pub fn quotas(
     definition: &Resource,
     figures: &ResourceFigures,
@@ -35,8 +36,8 @@ pub fn quotas(
 }
 
 fn quota_of_counter(limit: &Limit, counter: &CounterFigures, period: Duration) -> Quota {
-    // Count the quota as used up if the vendor has blocked it for more than a minute (`SOON`), even if Tollgate's own count is
-    // lower.
+    // Count the quota as used up if the vendor has blocked it for more than a minute (`SOON`), even if
+    // Tollgate's own count is lower.
     let is_exhausted_at_vendor = Duration::from_nanos(counter.held_for.0) > SOON;
     let used = if is_exhausted_at_vendor { counter.used.max(counter.amount) } else { counter.used };
     let resets_in = match limit.kind {

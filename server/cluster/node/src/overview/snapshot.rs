@@ -1,7 +1,7 @@
 //! A snapshot of all resources and instances, with what the overview needs to sort and count them.
 //!
-//! Building a resource's row, with its explanation, costs far more than checking that the resource needs no attention. So most rows
-//! are built lazily, when a page first shows them.
+//! Building a resource's row, with its explanation, costs far more than checking that the resource needs no
+//! attention. So most rows are built lazily, when a page first shows them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,14 +56,17 @@ pub struct OverviewSnapshot {
     source: RowSource,
 }
 
-/// One resource in the overview: a cheap summary for sorting and filtering, and the full row, which is built on first use.
+/// One resource in the overview: a cheap summary for sorting and filtering, and the full row, which is built
+/// on first use.
 pub struct ResourceEntry {
     pub name: ResourceName,
     /// For an instance, the name of its template.
     pub template: Option<ResourceName>,
-    /// The state by which the overview sorts, filters and counts resources. A template's summary does not include its instances.
+    /// The state by which the overview sorts, filters and counts resources. A template's summary does not
+    /// include its instances.
     pub summary: Summary,
-    /// For an instance, the utilization of its fullest enforced limit, in millionths: 500,000 means half used. Otherwise 0.
+    /// For an instance, the utilization of its fullest enforced limit, in millionths: 500,000 means half
+    /// used. Otherwise 0.
     pub used_millionths: u128,
     /// For an instance, the number of concurrency slots in use. Otherwise 0.
     pub held_slots: u64,
@@ -77,7 +80,8 @@ pub struct ResourceEntry {
     pub rejected_keys: u64,
     /// Whether an operator has paused the whole resource.
     pub is_paused: bool,
-    /// Whether the vendor has asked some or all calls to wait, and more than a minute (`SOON`) of that wait remains.
+    /// Whether the vendor has asked some or all calls to wait, and more than a minute (`SOON`) of that wait
+    /// remains.
     pub has_long_vendor_wait: bool,
     /// Whether a circuit breaker stops calls because the vendor keeps failing.
     pub is_circuit_open: bool,
@@ -104,8 +108,9 @@ struct RowSource {
 }
 
 impl OverviewSnapshot {
-    /// Builds the snapshot. `figures` holds a copy of all resources and their recent failures. `activity` is the data that only
-    /// the leader has, such as waiting requests. It is `None` while some node runs a version that is too old to report it.
+    /// Builds the snapshot. `figures` holds a copy of all resources and their recent failures. `activity` is
+    /// the data that only the leader has, such as waiting requests. It is `None` while some node runs a
+    /// version that is too old to report it.
     pub fn new(figures: Figures, activity: Option<Activity>) -> OverviewSnapshot {
         let notice = match &activity {
             Some(activity) => activity.storage_full.then_some(STORAGE_FULL),
@@ -145,8 +150,8 @@ impl OverviewSnapshot {
         entry.row.get_or_init(|| self.source.build_row(&entry.name)).as_ref().clone()
     }
 
-    /// Builds a template's row. The row is not cached, because it summarises the instances that the caller's access token may
-    /// see.
+    /// Builds a template's row. The row is not cached, because it summarises the instances that the caller's
+    /// access token may see.
     pub fn template_row(
         &self,
         name: &ResourceName,
@@ -187,8 +192,8 @@ impl OverviewSnapshot {
 }
 
 impl RowSource {
-    /// Builds entries for instances that the limiter has removed as idle, but whose last vendor calls failed. Without these
-    /// entries, a failing tenant would vanish from the overview.
+    /// Builds entries for instances that the limiter has removed as idle, but whose last vendor calls failed.
+    /// Without these entries, a failing tenant would vanish from the overview.
     fn failing_idle_instances(&self) -> impl Iterator<Item = ResourceEntry> {
         self.tally
             .with_failed_calls(self.now)
@@ -237,7 +242,8 @@ impl RowSource {
             None => self.healthy_summary(name),
         };
         if name.is_template() {
-            // Avoid counting failed calls twice: the template's instances already count the failures that a proxy reports for it.
+            // Avoid counting failed calls twice: the template's instances already count the failures that a
+            // proxy reports for it.
             summary.failed_calls = 0;
         }
         summary.has_backlog = self.backlogs.contains(name);
@@ -272,14 +278,16 @@ impl RowSource {
         largest
     }
 
-    /// Whether a resource has failed vendor calls, or a proxy reports a problem or backlog for it, or a problem for its template.
+    /// Whether a resource has failed vendor calls, or a proxy reports a problem or backlog for it, or a
+    /// problem for its template.
     fn has_troubles(&self, name: &ResourceName) -> bool {
         let mut upstreams = self.template_proxies.iter().flat_map(|report| &report.upstreams);
         self.in_trouble.contains(name)
             || upstreams.any(|upstream| reports_problem_for_instance(upstream, name))
     }
 
-    /// The failed calls of a resource, and the reports of the proxies that serve it by name or through a template.
+    /// The failed calls of a resource, and the reports of the proxies that serve it by name or through a
+    /// template.
     fn collect_troubles(&self, name: &ResourceName) -> Troubles {
         let mut proxies = self.proxies.get(name).cloned().unwrap_or_default();
         for report in self.template_proxies.iter().filter_map(|report| report.about(name)) {
@@ -307,8 +315,8 @@ impl RowSource {
         let mut usage = GetResourceUsageResponse::default();
         let counters_per_limit_max = SCOPE_VALUES as usize;
         if let Some(mut figures) = self.resources.usage(name, counters_per_limit_max, HELD_MAX) {
-            // Hide permit ids, because this row is cached and shown to all callers, including those whose tokens do not own the
-            // permits.
+            // Hide permit ids, because this row is cached and shown to all callers, including those whose
+            // tokens do not own the permits.
             for slot in &mut figures.held {
                 slot.hide_permit();
             }
@@ -318,7 +326,8 @@ impl RowSource {
         usage.storage_full = self.storage_full;
         if let Some(queue) = self.queues.get(name) {
             usage.waiting = queue.waiting;
-            // A usage report states waits only per consumer, so add a nameless consumer that carries the oldest wait.
+            // A usage report states waits only per consumer, so add a nameless consumer that carries the
+            // oldest wait.
             let oldest_wait = Some(duration(queue.oldest_wait));
             usage.consumers.push(ConsumerFigures { oldest_wait, ..Default::default() });
         }

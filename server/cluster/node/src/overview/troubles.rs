@@ -1,14 +1,15 @@
 //! Finds the resources for which a proxy reports a problem or a backlog.
 //!
-//! A proxy's report has one upstream for each resource that the proxy serves. An upstream for the template `hubspot/*` also covers
-//! the template's instances, such as `hubspot/acme`.
+//! A proxy's report has one upstream for each resource that the proxy serves. An upstream for the template
+//! `hubspot/*` also covers the template's instances, such as `hubspot/acme`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::ResourceName;
 use tollgate_replica::call::{ProxyReport, ProxyUpstream};
 
-/// Whether `upstream` serves the template of `instance`, and has a problem of its own or with that instance's tenant.
+/// Whether `upstream` serves the template of `instance`, and has a problem of its own or with that instance's
+/// tenant.
 pub fn reports_problem_for_instance(upstream: &ProxyUpstream, instance: &ResourceName) -> bool {
     let has_problem = !upstream.problem.is_empty() || upstream.failure_of_tenant(instance).is_some();
     has_problem && upstream.resource.is_template_for(instance)

@@ -1,5 +1,6 @@
-//! Routes a batch of calls. The first attempt sends all calls to the leader together, without a task, timer or channel per call,
-//! because that overhead would cost more than the decision. A call that needs a retry is retried individually.
+//! Routes a batch of calls. The first attempt sends all calls to the leader together, without a task, timer
+//! or channel per call, because that overhead would cost more than the decision. A call that needs a retry is
+//! retried individually.
 
 use std::{
     ops::ControlFlow,
@@ -25,19 +26,19 @@ use super::{RoutedCall, Router};
 /// A call with its final reply.
 pub type CompletedCall = (Box<RoutedCall>, ReplyResult);
 
-/// A stream of a batch's calls with their replies. Calls that are decided together arrive in one item. The stream ends when every
-/// call is decided or cancelled. Dropping it cancels the undecided calls.
+/// A stream of a batch's calls with their replies. Calls that are decided together arrive in one item. The
+/// stream ends when every call is decided or cancelled. Dropping it cancels the undecided calls.
 pub struct RoutedBatch {
     router: Router,
     /// The id of the leader to which the batch was first sent; 0 if no leader was known.
     leader: NodeId,
-    /// The undecided calls, by index. They are boxed, so that one call that waits for an hour does not retain the memory of the
-    /// whole batch.
+    /// The undecided calls, by index. They are boxed, so that one call that waits for an hour does not retain
+    /// the memory of the whole batch.
     open: Vec<Option<Box<RoutedCall>>>,
     /// The replies to the first attempt.
     replies: Replies,
-    /// Fires at the earliest deadline of the undecided calls. `None` until the stream is first polled, and once no call is in
-    /// its first attempt.
+    /// Fires at the earliest deadline of the undecided calls. `None` until the stream is first polled, and
+    /// once no call is in its first attempt.
     deadline_timer: Option<Pin<Box<Sleep>>>,
     /// The retries in flight. Each yields the call's index and its final reply.
     retries: FuturesUnordered<Abortable<BoxFuture<'static, (usize, ReplyResult)>>>,
@@ -63,7 +64,8 @@ impl Stream for RoutedBatch {
 }
 
 impl RoutedBatch {
-    /// Sends the first attempt of all calls. If no leader is known, each attempt fails with `NoLeader`, which starts a retry.
+    /// Sends the first attempt of all calls. If no leader is known, each attempt fails with `NoLeader`, which
+    /// starts a retry.
     pub(super) fn send(router: Router, calls: Vec<RoutedCall>) -> RoutedBatch {
         let mut open: Vec<_> = calls.into_iter().map(|call| Some(Box::new(call))).collect();
         let leader = router.known_leader();
@@ -88,7 +90,8 @@ impl RoutedBatch {
         self.cancel_if(RoutedCall::may_wait, &ReplicaError::ShuttingDown)
     }
 
-    /// Adds the calls that their first attempt has decided to `decided`. Returns `Ready` once no more such replies can arrive.
+    /// Adds the calls that their first attempt has decided to `decided`. Returns `Ready` once no more such
+    /// replies can arrive.
     fn poll_first_attempt(
         &mut self,
         context: &mut Context<'_>,
@@ -116,14 +119,15 @@ impl RoutedBatch {
         }
     }
 
-    /// Handles the leader's reply to the first attempt of the call at `index`. Starts a retry if the reply calls for one, for
-    /// example because that node no longer leads.
+    /// Handles the leader's reply to the first attempt of the call at `index`. Starts a retry if the reply
+    /// calls for one, for example because that node no longer leads.
     fn finish_or_retry(&mut self, index: usize, reply: ReplyResult) -> Option<CompletedCall> {
         let call = self.open[index].as_mut()?;
         if let ControlFlow::Break(reply) = call.end_attempt(reply, self.leader, self.router.own_id) {
             return Some((self.open[index].take()?, reply));
         }
-        // The retry works on a copy. The original stays in `open`, where `end_attempt` has set its `is_retry`.
+        // The retry works on a copy. The original stays in `open`, where `end_attempt` has set its
+        // `is_retry`.
         let router = self.router.clone();
         let mut call = call.clone();
         // Register the retry with the reply channel, so that the call's `Canceller` aborts it.
@@ -134,7 +138,8 @@ impl RoutedBatch {
         None
     }
 
-    /// Cancels the chosen calls, and returns each with `error`. Omits calls that the client has already cancelled.
+    /// Cancels the chosen calls, and returns each with `error`. Omits calls that the client has already
+    /// cancelled.
     fn cancel_if(
         &mut self,
         is_chosen: impl Fn(&RoutedCall) -> bool,
@@ -151,8 +156,8 @@ impl RoutedBatch {
         cancelled
     }
 
-    /// Cancels the calls whose deadline has passed, and sets the timer for the next deadline. Calls that are being retried check
-    /// their deadlines themselves.
+    /// Cancels the calls whose deadline has passed, and sets the timer for the next deadline. Calls that are
+    /// being retried check their deadlines themselves.
     fn expire(&mut self) -> Vec<CompletedCall> {
         let now = Deadline::now();
         let expired =
@@ -162,7 +167,8 @@ impl RoutedBatch {
         expired
     }
 
-    /// Cancels and returns the calls that have timed out. If there are none, arranges a wake-up at the next deadline.
+    /// Cancels and returns the calls that have timed out. If there are none, arranges a wake-up at the next
+    /// deadline.
     fn poll_deadlines(&mut self, context: &mut Context<'_>) -> Poll<Vec<CompletedCall>> {
         // `expire` sets a new timer, which wakes this task only once it has been polled. Hence the loop.
         while self.deadline_timer.as_mut().is_none_or(|timer| timer.as_mut().poll(context).is_ready()) {

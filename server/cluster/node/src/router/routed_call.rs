@@ -1,7 +1,7 @@
 //! The routing state of one call: its deadline, and the rules for retrying it.
 //!
-//! The router calls `begin_attempt`, sends the result to the leader, and passes the reply to `end_attempt`. It repeats these steps
-//! until a reply is final.
+//! The router calls `begin_attempt`, sends the result to the leader, and passes the reply to `end_attempt`.
+//! It repeats these steps until a reply is final.
 
 use std::{ops::ControlFlow, time::Duration};
 
@@ -30,8 +30,8 @@ pub struct RoutedCall {
     pub(super) token: Option<TokenId>,
     /// The leader that the last reply named.
     pub(super) leader_hint: Option<NodeId>,
-    /// The request id that this node generated to make retries safe, if the request may wait in the queue and the client sent no
-    /// id.
+    /// The request id that this node generated to make retries safe, if the request may wait in the queue and
+    /// the client sent no id.
     generated_id: Option<RequestId>,
     /// When the call arrived at this node. A `Deadline` is any point in time, also a past one.
     arrived: Deadline,
@@ -87,8 +87,9 @@ impl RoutedCall {
         if self.unknown_outcomes > 0 { ReplicaError::OutcomeUnknown } else { ReplicaError::NoLeader }
     }
 
-    /// Records the start of an attempt, and builds the call to send. A permit request tells the leader how long ago it arrived at
-    /// this node, including the time spent finding a leader. The leader then queues it ahead of requests that arrived later.
+    /// Records the start of an attempt, and builds the call to send. A permit request tells the leader how
+    /// long ago it arrived at this node, including the time spent finding a leader. The leader then queues it
+    /// ahead of requests that arrived later.
     pub(super) fn begin_attempt(&mut self, now: Deadline) -> Call {
         self.leader_hint = None;
         self.attempt_began = self.age(now);
@@ -112,7 +113,8 @@ impl RoutedCall {
         }
     }
 
-    /// Handles `leader`'s reply. Returns `Break` with the final reply for the client, or prepares a retry and returns `Continue`.
+    /// Handles `leader`'s reply. Returns `Break` with the final reply for the client, or prepares a retry and
+    /// returns `Continue`.
     pub(super) fn end_attempt(
         &mut self,
         reply: ReplyResult,
@@ -126,10 +128,11 @@ impl RoutedCall {
                 self.leader_hint = other.filter(|other| *other != leader);
             }
             Err(ReplicaError::NoLeader) => {}
-            // Retry if no member needs an upgrade: the leader is about to enable the required log version, as it does just after
-            // a cluster starts.
+            // Retry if no member needs an upgrade: the leader is about to enable the required log version, as
+            // it does just after a cluster starts.
             Err(ReplicaError::NotAllUpgraded { behind, .. }) if behind.is_empty() => {}
-            // Another node that shuts down will get a successor. If this node shuts down, the client must go elsewhere.
+            // Another node that shuts down will get a successor. If this node shuts down, the client must go
+            // elsewhere.
             Err(ReplicaError::ShuttingDown) if leader != own_id => {}
             // A query has no effect, so its timeout gets a separate error, and it is always safe to retry.
             Err(ReplicaError::DeadlineExceeded) if self.call.is_query() => {
@@ -139,8 +142,8 @@ impl RoutedCall {
             Err(ReplicaError::OutcomeUnknown) if self.is_safe_to_repeat() => {
                 self.unknown_outcomes += 1;
             }
-            // This attempt had no effect, but an earlier attempt of the same call may have had one, so report the outcome as
-            // unknown.
+            // This attempt had no effect, but an earlier attempt of the same call may have had one, so report
+            // the outcome as unknown.
             Err(
                 ReplicaError::Overloaded { .. }
                 | ReplicaError::StorageFull
@@ -163,8 +166,8 @@ impl RoutedCall {
 
     fn prepare_retry(&mut self) {
         self.is_retry = true;
-        // If a permit request spent this attempt waiting in the leader's queue, the leader was lost only just now. Give the
-        // request the full `LEADERLESS_TIMEOUT` again to find the next leader.
+        // If a permit request spent this attempt waiting in the leader's queue, the leader was lost only just
+        // now. Give the request the full `LEADERLESS_TIMEOUT` again to find the next leader.
         let age = self.age(Deadline::now());
         let attempt_duration = age.saturating_sub(self.attempt_began);
         if self.may_wait() && attempt_duration > NEGLIGIBLE_TIME {

@@ -26,14 +26,15 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before the names are looked up again.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a new node keeps looking for its own name in the peer list when only some of the names resolve. Its own name may be
-/// among the unresolved names, and DNS resolvers often cache a failure for 30 s.
+/// How long a new node keeps looking for its own name in the peer list when only some of the names resolve.
+/// Its own name may be among the unresolved names, and DNS resolvers often cache a failure for 30 s.
 const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Builds this node's member record, with its advertised addresses.
 pub(super) async fn member(config: &Config, listen: Listen, identity: &Identity) -> Member {
-    // A new node, which has no id yet, retries failed DNS lookups while it looks for its own name among the peers. It must find
-    // the right name, because the cluster records the addresses with which a node first joins.
+    // A new node, which has no id yet, retries failed DNS lookups while it looks for its own name among the
+    // peers. It must find the right name, because the cluster records the addresses with which a node first
+    // joins.
     let max_wait = if identity.node == NO_ID { Some(LOOKUP_WAIT_MAX) } else { None };
     let host = match &config.advertise {
         Some(host) => Some(host.clone()),
@@ -61,8 +62,9 @@ fn advertised_address(host: Option<&str>, listen: SocketAddr) -> String {
 
 /// Finds this node's own host name in `peers`: the first name that resolves to the address `listen`.
 ///
-/// A name that does not resolve yet may be this node's, so lookups are retried if `max_wait` is set. If some names resolve, the
-/// retries end after `max_wait`. If none resolves, they continue indefinitely, because the node could reach no peer anyway.
+/// A name that does not resolve yet may be this node's, so lookups are retried if `max_wait` is set. If some
+/// names resolve, the retries end after `max_wait`. If none resolves, they continue indefinitely, because the
+/// node could reach no peer anyway.
 async fn own_name_among<Lookup: Future<Output = Option<Vec<SocketAddr>>>>(
     peers: &[String],
     listen: SocketAddr,
@@ -138,7 +140,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the name that node `a` finds for itself. `failures` says how many lookups of `a` and of `b` fail first.
+    /// Returns the name that node `a` finds for itself. `failures` says how many lookups of `a` and of `b`
+    /// fail first.
     async fn own_name(failures: [u32; 2], max_wait: Option<Duration>) -> Option<String> {
         let peers = ["a:1", "b:1"].map(String::from);
         let addresses = [1, 2].map(|host| SocketAddr::from(([127, 0, 0, host], 1)));

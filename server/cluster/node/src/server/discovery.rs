@@ -1,5 +1,5 @@
-//! Startup of a node without an id. It repeatedly asks its peers whether to join or create a cluster ([`Newcomer`]), responds to
-//! other nodes, and reports on the HTTP port what it is waiting for.
+//! Startup of a node without an id. It repeatedly asks its peers whether to join or create a cluster
+//! ([`Newcomer`]), responds to other nodes, and reports on the HTTP port what it is waiting for.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,11 +34,12 @@ use crate::{
 /// The pause between discovery rounds, in each of which a new node asks its peers whether a cluster exists.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How many times a new node asks its peers for an existing cluster before it creates a cluster itself. This takes long enough
-/// for an existing cluster that lists this node's address to connect to it at least twice.
+/// How many times a new node asks its peers for an existing cluster before it creates a cluster itself. This
+/// takes long enough for an existing cluster that lists this node's address to connect to it at least twice.
 const ROUNDS_BEFORE_FOUNDING: u32 = 10;
 
-/// A node that is still waiting to join or create a cluster logs the reason again after asking its peers this many times.
+/// A node that is still waiting to join or create a cluster logs the reason again after asking its peers this
+/// many times.
 const ROUNDS_BETWEEN_WARNINGS: u64 = 120;
 
 /// How long calls in flight may take to finish when the temporary startup services stop.
@@ -84,8 +85,9 @@ pub(super) async fn wait_for_id(
     Ok((admission, ports))
 }
 
-/// Runs the future `work` during startup, while the node cannot serve clients. The client port is closed, so that clients try
-/// another node at once. The peer port serves `peer_routes`, and readiness probes fail with `reason`.
+/// Runs the future `work` during startup, while the node cannot serve clients. The client port is closed, so
+/// that clients try another node at once. The peer port serves `peer_routes`, and readiness probes fail with
+/// `reason`.
 pub(super) async fn run_while_refusing_clients<T>(
     ports: Ports,
     peer_routes: Routes,
@@ -115,8 +117,8 @@ pub(super) fn dialer(config: &Config, tls: &PortsTls) -> Dialer {
     }
 }
 
-/// Queries the peers in rounds until this node may found or join a cluster. After each unsuccessful round, publishes the reason
-/// on `reason_sender` for the health probes.
+/// Queries the peers in rounds until this node may found or join a cluster. After each unsuccessful round,
+/// publishes the reason on `reason_sender` for the health probes.
 async fn run_rounds(
     newcomer: &Mutex<Newcomer>,
     dialer: &Dialer,
@@ -149,7 +151,8 @@ async fn run_rounds(
     }
 }
 
-/// The routes of the HTTP port during startup. `/livez` succeeds, and every other path responds with 503 and the reason.
+/// The routes of the HTTP port during startup. `/livez` succeeds, and every other path responds with 503 and
+/// the reason.
 fn http_routes(reason: watch::Receiver<Waiting>) -> Routes {
     let not_ready = move || {
         let reason = format!("{}\n", *reason.borrow());

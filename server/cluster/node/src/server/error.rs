@@ -44,9 +44,9 @@ pub enum ServerError {
     /// The other nodes report that this node does not belong to the cluster.
     #[error(transparent)]
     Expelled(#[from] Expelled),
-    /// This node runs as a single-node cluster, but one of its configured peers belongs to another cluster. The node must stop,
-    /// because two clusters would each grant the full limits. After a restart, it grants no permits while the other cluster
-    /// exists.
+    /// This node runs as a single-node cluster, but one of its configured peers belongs to another cluster.
+    /// The node must stop, because two clusters would each grant the full limits. After a restart, it grants
+    /// no permits while the other cluster exists.
     #[error("another cluster runs at {0}")]
     SecondCluster(String),
     /// The replica's task ended unexpectedly.
@@ -57,7 +57,8 @@ pub enum ServerError {
     System(#[from] io::Error),
 }
 
-/// Converts the result of a replica task that ended without being asked to. Even a successful result is then an error.
+/// Converts the result of a replica task that ended without being asked to. Even a successful result is then
+/// an error.
 pub(super) fn unexpected_exit_error(ended: Result<Result<(), Fatal>, JoinError>) -> ServerError {
     match ended {
         Ok(Err(fatal)) => fatal.into(),

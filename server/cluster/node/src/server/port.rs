@@ -33,10 +33,11 @@ impl PortsTls {
         Ok(tls)
     }
 
-    /// Loads a port's certificates, and starts the task that reloads them. Returns `None` for a port without TLS.
+    /// Loads a port's certificates, and starts the task that reloads them. Returns `None` for a port without
+    /// TLS.
     ///
-    /// `port` names the section of the configuration in errors, and `audience` names the port in metrics. `callers` says whether
-    /// clients or other nodes connect to it.
+    /// `port` names the section of the configuration in errors, and `audience` names the port in metrics.
+    /// `callers` says whether clients or other nodes connect to it.
     fn start_port(
         &mut self,
         port: &'static str,

@@ -1,4 +1,5 @@
-//! Checks the configuration against the cluster's recorded membership, after startup and when a single-node cluster grows.
+//! Checks the configuration against the cluster's recorded membership, after startup and when a single-node
+//! cluster grows.
 
 use std::time::Duration;
 
@@ -20,13 +21,14 @@ use crate::{
 /// The pause between attempts to record this node's new addresses.
 const ADDRESS_UPDATE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Waits until this node is a member, then logs where its configuration conflicts with the membership. A node without a configured
-/// id first tries to update its recorded addresses. `this` is the node's own member record, with the addresses that it advertises.
+/// Waits until this node is a member, then logs where its configuration conflicts with the membership. A node
+/// without a configured id first tries to update its recorded addresses. `this` is the node's own member
+/// record, with the addresses that it advertises.
 pub(super) async fn reconcile(config: Config, this: Member, replica: ReplicaHandle, dialer: Dialer) {
     let mut status = replica.status();
     let has_configured_id = config.id.is_some();
-    // Wait until the member list contains this node. A node without a configured id also waits until it knows a leader: before
-    // that, it may still be replaying its Raft log, and its member list may be outdated.
+    // Wait until the member list contains this node. A node without a configured id also waits until it knows
+    // a leader: before that, it may still be replaying its Raft log, and its member list may be outdated.
     let known = status.wait_for(|status| {
         status.members.by_id.contains_key(&this.id) && (has_configured_id || status.leader.is_some())
     });
@@ -65,7 +67,8 @@ async fn warn_when_cluster_grows(status: &mut watch::Receiver<Status>) {
     }
 }
 
-/// Probes the configured peers that are not members, and logs an error for each peer that belongs to another cluster.
+/// Probes the configured peers that are not members, and logs an error for each peer that belongs to another
+/// cluster.
 async fn report_peers_of_other_clusters(config: &Config, members: &Members, dialer: &Dialer) {
     // For a node that has only run alone, `standalone::find_conflicting_cluster` does the following check.
     if members.is_standalone() {
@@ -105,17 +108,18 @@ fn log_how_to_add_nodes(config: &Config, this: &Member) {
     }
 }
 
-/// Whether a peer's discovery response shows that it belongs to a different cluster: its cluster has a leader, and shares no
-/// member with this node's cluster.
+/// Whether a peer's discovery response shows that it belongs to a different cluster: its cluster has a
+/// leader, and shares no member with this node's cluster.
 fn belongs_to_another_cluster(answer: &DiscoveryResponse, ours: &Members) -> bool {
     let DiscoveryResponse::Cluster { members, leader: Some(_), .. } = answer else { return false };
-    // Compare members by incarnation (the random id of their data directory), because two clusters can use the same node ids.
+    // Compare members by incarnation (the random id of their data directory), because two clusters can use
+    // the same node ids.
     members.by_id.values().all(|member| ours.with_incarnation(member.incarnation).is_none())
 }
 
-/// Handles a node whose advertised addresses differ from the addresses in the cluster's member list. If the node is the only
-/// voter, it updates the list, so that other machines can join. Otherwise it only logs a warning, and an operator must update the
-/// list.
+/// Handles a node whose advertised addresses differ from the addresses in the cluster's member list. If the
+/// node is the only voter, it updates the list, so that other machines can join. Otherwise it only logs a
+/// warning, and an operator must update the list.
 async fn update_recorded_addresses(this: &Member, replica: &ReplicaHandle) {
     while let Ok(Reply::Cluster(view)) = replica.call(Call::Query(Query::ClusterHere)).await {
         let recorded = view.members.iter().find(|listed| listed.member.id == this.id);

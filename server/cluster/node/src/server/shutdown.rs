@@ -1,7 +1,8 @@
 //! Runs a node until it is asked to stop, and shuts it down.
 //!
-//! First the node drains: it reports that it is not ready and transfers leadership, but keeps serving until load balancers have
-//! noticed. Then it closes its client port and finishes the calls in flight. The replica stops last.
+//! First the node drains: it reports that it is not ready and transfers leadership, but keeps serving until
+//! load balancers have noticed. Then it closes its client port and finishes the calls in flight. The replica
+//! stops last.
 
 use std::{future, time::Duration};
 
@@ -19,7 +20,8 @@ use crate::node::Node;
 /// How long the transfer of leadership to another node may take.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 
-/// How long calls in flight may take to finish at shutdown. Then they are aborted, and their clients retry on other nodes.
+/// How long calls in flight may take to finish at shutdown. Then they are aborted, and their clients retry on
+/// other nodes.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long connections from other nodes may take to close at shutdown.
@@ -38,7 +40,8 @@ impl Server {
         self.run_until(stop, future::pending()).await
     }
 
-    /// Like `run`, but if the future `skip_drain` completes, shuts down without waiting any longer for load balancers to notice.
+    /// Like `run`, but if the future `skip_drain` completes, shuts down without waiting any longer for load
+    /// balancers to notice.
     pub async fn run_until(
         mut self,
         stop: impl Future<Output = ()>,
@@ -65,8 +68,8 @@ impl Server {
     async fn shut_down(self) -> Result<(), ServerError> {
         info!("shutting down");
         self.node.stopping.cancel();
-        // Transfer leadership again, because this node may have been re-elected while it waited for load balancers to notice the
-        // shutdown.
+        // Transfer leadership again, because this node may have been re-elected while it waited for load
+        // balancers to notice the shutdown.
         transfer_leadership(&self.node, &self.replica).await;
         if !self.ports.client.close(CLOSE_MAX).await {
             warn!("aborting the calls that are still in flight after {CLOSE_MAX:?}");
@@ -84,7 +87,8 @@ impl Server {
     }
 }
 
-/// Reports the node as not ready and transfers leadership, while serving for `drain_time` or until `skip_drain` completes.
+/// Reports the node as not ready and transfers leadership, while serving for `drain_time` or until
+/// `skip_drain` completes.
 async fn drain(
     node: &Node,
     replica: &ReplicaHandle,

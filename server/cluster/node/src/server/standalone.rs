@@ -1,9 +1,10 @@
-//! Prevents a node that has [only run alone](Standalone) from granting permits while its peers form another cluster.
+//! Prevents a node that has [only run alone](Standalone) from granting permits while its peers form another
+//! cluster.
 //!
 //! Both clusters would grant the full limits, and together exceed what the vendor allows.
 //!
-//! `open_data_dir` decides whether the node must check its peers. If so, `wait_while_conflicting` checks them before the node
-//! serves, and `spawn_conflict_search` keeps checking while it serves.
+//! `open_data_dir` decides whether the node must check its peers. If so, `wait_while_conflicting` checks them
+//! before the node serves, and `spawn_conflict_search` keeps checking while it serves.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,8 +38,8 @@ pub(super) enum ConflictCheck {
     Needed(ConflictingClusters),
 }
 
-/// Returns the peer-port addresses of the cluster's initial nodes, from `--peers` or `--member`. This node's own `--member` entry
-/// is left out, because its address may have changed.
+/// Returns the peer-port addresses of the cluster's initial nodes, from `--peers` or `--member`. This node's
+/// own `--member` entry is left out, because its address may have changed.
 fn founder_addresses(config: &Config) -> Vec<String> {
     let others = config.members.iter().filter(|member| Some(member.id) != config.id);
     config.peers.iter().cloned().chain(others.map(|member| member.peer_address.clone())).collect()
@@ -46,16 +47,17 @@ fn founder_addresses(config: &Config) -> Vec<String> {
 
 /// Opens the data directory.
 ///
-/// A node that used to run alone may now have peers configured. If it has no resources or tokens, its directory is reset so that
-/// it can join the peers. If it has data, it must check whether the peers form another cluster.
+/// A node that used to run alone may now have peers configured. If it has no resources or tokens, its
+/// directory is reset so that it can join the peers. If it has data, it must check whether the peers form
+/// another cluster.
 pub(super) fn open_data_dir(config: &Config) -> Result<(DataDir, ConflictCheck), DataDirError> {
     let open = |cluster: &str| DataDir::open(&config.data_dir, cluster, config.id);
     let peers = founder_addresses(config);
     if peers.is_empty() {
         return Ok((open(&config.cluster)?, ConflictCheck::NotNeeded));
     }
-    // Open the directory even if it records a different cluster name, because the node may have run alone under the default name.
-    // The mismatch is reported below, unless the directory is reset.
+    // Open the directory even if it records a different cluster name, because the node may have run alone
+    // under the default name. The mismatch is reported below, unless the directory is reset.
     let (data_dir, name_mismatch) = match open(&config.cluster) {
         Err(DataDirError::ForeignCluster { path, found, expected }) => {
             (open(&found)?, Some(DataDirError::ForeignCluster { path, found, expected }))
@@ -80,8 +82,8 @@ pub(super) fn open_data_dir(config: &Config) -> Result<(DataDir, ConflictCheck),
     Ok((data_dir, ConflictCheck::Needed(conflicts)))
 }
 
-/// Reads the stored state of a node that has only run alone. The state is `None` for any other node, and if `peers` names only this
-/// node. Takes the directory and hands it back, because reading needs it in an `Arc`.
+/// Reads the stored state of a node that has only run alone. The state is `None` for any other node, and if
+/// `peers` names only this node. Takes the directory and hands it back, because reading needs it in an `Arc`.
 fn read_standalone_state(data_dir: DataDir, peers: &[String]) -> (DataDir, Option<Standalone>) {
     let data_dir = Arc::new(data_dir);
     let standalone = Standalone::read(&data_dir).filter(|alone| has_other_peers(alone, peers));
@@ -102,8 +104,8 @@ fn reset_to_join_peers(data_dir: &mut DataDir, config: &Config) -> Result<(), Da
     Ok(())
 }
 
-/// Delays startup while any configured peer is known to belong to another cluster. During the delay, the health and peer ports
-/// report why the node is not serving.
+/// Delays startup while any configured peer is known to belong to another cluster. During the delay, the
+/// health and peer ports report why the node is not serving.
 pub(super) async fn wait_while_conflicting(
     config: &Config,
     conflicts: &mut ConflictingClusters,
@@ -138,7 +140,8 @@ fn refusing_routes(reason: watch::Receiver<Waiting>) -> Routes {
     Routes::from(Router::new().fallback(refuse))
 }
 
-/// Spawns the task that returns the address of a configured peer, if that peer turns out to belong to another cluster.
+/// Spawns the task that returns the address of a configured peer, if that peer turns out to belong to another
+/// cluster.
 pub(super) fn spawn_conflict_search(
     config: &Config,
     conflict_check: ConflictCheck,
@@ -152,8 +155,9 @@ pub(super) fn spawn_conflict_search(
     })
 }
 
-/// Runs on a single-node cluster, and keeps asking the configured peers whether they belong to another cluster: they may have
-/// been down at startup. Returns the address of such a peer, or `None` once a second node has joined this cluster.
+/// Runs on a single-node cluster, and keeps asking the configured peers whether they belong to another
+/// cluster: they may have been down at startup. Returns the address of such a peer, or `None` once a second
+/// node has joined this cluster.
 async fn find_conflicting_cluster(
     peers: Vec<String>,
     dialer: Dialer,

@@ -10,7 +10,8 @@ use tollgate_proto::v1::{
 use super::{TracedAcquire, TracedRelease};
 use crate::status::Failure;
 
-/// Maximum number of traced calls per batch or stream. A larger trace would be unreadable, and a stream can last for months.
+/// Maximum number of traced calls per batch or stream. A larger trace would be unreadable, and a stream can
+/// last for months.
 const TRACED_MAX: usize = 1_000;
 
 /// Tracks the spans of the calls in flight in one batch or stream.
@@ -58,7 +59,8 @@ impl TracedCalls {
         }
     }
 
-    /// Counts a call against `TRACED_MAX`, and returns its trace context. Returns `None` if the call is not to be traced.
+    /// Counts a call against `TRACED_MAX`, and returns its trace context. Returns `None` if the call is not
+    /// to be traced.
     fn next_context(&mut self) -> Option<TraceContext> {
         let context = self.context?;
         self.remaining = self.remaining.checked_sub(1)?;

@@ -4,22 +4,23 @@ use futures_util::{Stream, stream};
 use tokio::sync::mpsc;
 use tollgate_replica::wake;
 
-/// A batch is sent once it has this many bytes, even if more items are queued. The size amortizes overhead without delaying a
-/// heartbeat that is queued behind the batch.
+/// A batch is sent once it has this many bytes, even if more items are queued. The size amortizes overhead
+/// without delaying a heartbeat that is queued behind the batch.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Maximum number of items in one message to another node. It must be much smaller than the leader's queue of incoming calls,
-/// because the leader rejects all calls of a message unless they all fit into that queue.
+/// Maximum number of items in one message to another node. It must be much smaller than the leader's queue of
+/// incoming calls, because the leader rejects all calls of a message unless they all fit into that queue.
 const BATCH_ITEMS: usize = 4_096;
 
-/// A stream of the queued items, in batches. `add` puts one item into the batch and returns how many bytes it takes. The
-/// stream ends when all senders of the queue are dropped.
+/// A stream of the queued items, in batches. `add` puts one item into the batch and returns how many bytes it
+/// takes. The stream ends when all senders of the queue are dropped.
 pub fn batches<T, B: Default>(
     queue: mpsc::Receiver<T>,
     add: fn(&mut B, T) -> usize,
 ) -> impl Stream<Item = B> {
     stream::unfold(queue, move |mut queue| async move {
-        // `wake::batched` lets the sender's thread finish its other ready tasks first, so that their items join this batch.
+        // `wake::batched` lets the sender's thread finish its other ready tasks first, so that their items
+        // join this batch.
         let first = wake::batched(queue.recv()).await?;
         let mut batch = B::default();
         let mut bytes = add(&mut batch, first);

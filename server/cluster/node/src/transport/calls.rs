@@ -1,8 +1,9 @@
-//! The follower's side of the `Forward` stream: client calls that are open at another node, many on one stream.
+//! The follower's side of the `Forward` stream: client calls that are open at another node, many on one
+//! stream.
 //!
-//! Every forwarded call ends in exactly one of three ways. It gets its reply. Or the connection or the leader is lost
-//! (`OutcomeUnknown`). Or the client cancels the call: this node then forwards the cancellation, and gives back a grant that
-//! arrives afterwards.
+//! Every forwarded call ends in exactly one of three ways. It gets its reply. Or the connection or the leader
+//! is lost (`OutcomeUnknown`). Or the client cancels the call: this node then forwards the cancellation, and
+//! gives back a grant that arrives afterwards.
 
 use std::sync::{
     Arc,
@@ -27,14 +28,16 @@ use tracing::warn;
 use super::converse::RAFT_GROUP_ID;
 use crate::open_calls::OpenCalls;
 
-/// Capacity of the queue of calls and cancellations for one peer. When it is full, calls fail as overloaded and cancellations wait.
+/// Capacity of the queue of calls and cancellations for one peer. When it is full, calls fail as overloaded
+/// and cancellations wait.
 pub const FORWARDED_QUEUED_MAX: usize = 16_384;
 
 /// Maximum number of forwarded calls in flight to one peer. Further calls fail as overloaded.
 pub const IN_FLIGHT_MAX: usize = 65_536;
 
-/// Maximum number of permit requests that this node has forwarded to one peer and that may wait in the queue there. They do not
-/// count against [`IN_FLIGHT_MAX`], so they cannot block the forwarding of releases. The leader enforces this limit too.
+/// Maximum number of permit requests that this node has forwarded to one peer and that may wait in the queue
+/// there. They do not count against [`IN_FLIGHT_MAX`], so they cannot block the forwarding of releases. The
+/// leader enforces this limit too.
 pub const WAITING_MAX: usize = 200_000;
 
 const OVERLOADED: ReplicaError = ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
@@ -112,8 +115,8 @@ impl ForwardedCalls {
         replies
     }
 
-    /// Registers a call as in flight, or replies with an error if too many calls are in flight or the stream has ended. Returns
-    /// whether it was registered.
+    /// Registers a call as in flight, or replies with an error if too many calls are in flight or the stream
+    /// has ended. Returns whether it was registered.
     fn register(&self, id: u64, may_wait: bool, caller: ReplySender) -> bool {
         let error = match self.callers.lock().as_mut() {
             Some(callers) => {
@@ -130,8 +133,8 @@ impl ForwardedCalls {
         false
     }
 
-    /// Passes replies to the callers as they arrive, until the stream ends. Returns the stream's error, or `None` if it ended
-    /// normally.
+    /// Passes replies to the callers as they arrive, until the stream ends. Returns the stream's error, or
+    /// `None` if it ended normally.
     pub async fn receive(&self, mut replies: Streaming<ForwardReply>) -> Option<Status> {
         loop {
             match replies.message().await {
@@ -142,15 +145,17 @@ impl ForwardedCalls {
         }
     }
 
-    /// Fails all calls in flight with `OutcomeUnknown`. Use it when the peer has lost leadership: it may have executed the calls,
-    /// but will not reply.
+    /// Fails all calls in flight with `OutcomeUnknown`. Use it when the peer has lost leadership: it may have
+    /// executed the calls, but will not reply.
     pub fn fail_all(&self) {
         let Some(callers) = self.callers.lock().as_mut().map(OpenCalls::drain) else { return };
-        // Cancel the calls too: the peer may still consider itself the leader, and must not keep the requests in its queue.
+        // Cancel the calls too: the peer may still consider itself the leader, and must not keep the requests
+        // in its queue.
         fail_as_unknown(callers.inspect(|(id, _)| send_eventually(&self.queue, Forwarded::Cancel(*id))));
     }
 
-    /// Ends the open calls as [`ForwardedCalls::fail_all`] does, because the stream has ended; no more can be forwarded.
+    /// Ends the open calls as [`ForwardedCalls::fail_all`] does, because the stream has ended; no more can be
+    /// forwarded.
     pub fn close(&self) {
         let Some(mut callers) = self.callers.lock().take() else { return };
         fail_as_unknown(callers.drain());
@@ -194,10 +199,12 @@ impl CancellationHandler for ForwardedCalls {
     }
 }
 
-/// Queues a cancellation or an undelivered permit for sending to the leader. Both free capacity, so they must not be dropped: if
-/// the queue is full, a spawned task waits for room, ahead of new calls. Each call in flight spawns at most two such tasks.
+/// Queues a cancellation or an undelivered permit for sending to the leader. Both free capacity, so they must
+/// not be dropped: if the queue is full, a spawned task waits for room, ahead of new calls. Each call in
+/// flight spawns at most two such tasks.
 fn send_eventually(queue: &mpsc::Sender<Forwarded>, item: Forwarded) {
-    // Drop the item if there is no runtime or no receiver, because the node or the connection is then shutting down.
+    // Drop the item if there is no runtime or no receiver, because the node or the connection is then
+    // shutting down.
     if let Err(mpsc::error::TrySendError::Full(item)) = queue.try_send(item)
         && let Ok(runtime) = Handle::try_current()
     {
@@ -247,8 +254,8 @@ mod tests {
         while let Some(forwarded) = queued.recv().await {
             add_to_batch(&mut batch, forwarded);
         }
-        // Expect the two queries and the returned permit as calls. Dropping `replies` cancelled the queries, which have ids 1 and
-        // 2.
+        // Expect the two queries and the returned permit as calls. Dropping `replies` cancelled the queries,
+        // which have ids 1 and 2.
         assert_eq!(batch.calls.len(), 3);
         assert_eq!(batch.cancelled, vec![1, 2]);
     }

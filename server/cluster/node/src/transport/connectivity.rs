@@ -1,5 +1,6 @@
-//! Tracks which members this node can connect to, and which members connect to it. The two differ if an address is wrong or one
-//! direction is blocked. Tracking both lets a node explain a missing leader without the other nodes' logs.
+//! Tracks which members this node can connect to, and which members connect to it. The two differ if an
+//! address is wrong or one direction is blocked. Tracking both lets a node explain a missing leader without
+//! the other nodes' logs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! The `Converse` stream, which carries Raft messages and beats (periodic status reports) to another node. Messages that cannot be
-//! sent are dropped, and Raft resends them.
+//! The `Converse` stream, which carries Raft messages and beats (periodic status reports) to another node.
+//! Messages that cannot be sent are dropped, and Raft resends them.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,19 +23,21 @@ pub const RAFT_GROUP_ID: u64 = 0;
 pub enum Outgoing {
     /// A Raft message.
     Message(Message),
-    /// The periodic status report that this node sends to each peer. The report also contains the current time, which is read
-    /// only at the moment of sending, so that a delay in the outgoing queue does not distort it.
+    /// The periodic status report that this node sends to each peer. The report also contains the current
+    /// time, which is read only at the moment of sending, so that a delay in the outgoing queue does not
+    /// distort it.
     Beat {
         /// The index of a log entry that this node has applied.
         digest_index: u64,
-        /// A hash of this node's state after the log entry at `digest_index`. Nodes compare it to detect that their states have
-        /// diverged.
+        /// A hash of this node's state after the log entry at `digest_index`. Nodes compare it to detect that
+        /// their states have diverged.
         digest: u64,
         /// Whether this node's free disk space is below the configured minimum (`storage.disk_reserve`).
         disk_is_low: bool,
         /// A random id of this process, which changes with each restart.
         process: u64,
-        /// The clock reading from the peer's last status report, sent back so that the peer can compare the two nodes' clocks.
+        /// The clock reading from the peer's last status report, sent back so that the peer can compare the
+        /// two nodes' clocks.
         echo: Option<ClockEcho>,
     },
 }
@@ -81,7 +83,8 @@ pub enum StreamEnd {
     Refused(Status),
 }
 
-/// Passes the messages of a peer to the replica, until the stream ends or `is_accepted` says that the peer was removed.
+/// Passes the messages of a peer to the replica, until the stream ends or `is_accepted` says that the peer
+/// was removed.
 pub async fn receive(
     mut inbound: Streaming<PeerBatch>,
     from: NodeId,
@@ -108,7 +111,8 @@ pub async fn receive(
     }
 }
 
-/// Whether the status means that a message was too large or could not be decoded. Any other status means a lost connection.
+/// Whether the status means that a message was too large or could not be decoded. Any other status means a
+/// lost connection.
 pub fn is_invalid_message(status: &Status) -> bool {
     matches!(status.code(), Code::OutOfRange | Code::Internal)
 }
@@ -130,11 +134,12 @@ fn deliver(batch: PeerBatch, from: NodeId, own_id: NodeId, replica: &ReplicaHand
 fn deliver_beat(beat: Beat, from: NodeId, replica: &ReplicaHandle, echoes: &Mutex<Echoes>) {
     let Beat { wall_unix_ns, digest_index, digest, disk_is_low, told_at, heard, rules } = beat;
     let wall = WallTime(wall_unix_ns);
-    // Record the peer's clock reading (`told_at`), to echo it in the next report. `heard` is the peer's echo of this node's
-    // clock, which gives `since`: the earliest time at which the peer can have sent this report.
+    // Record the peer's clock reading (`told_at`), to echo it in the next report. `heard` is the peer's echo
+    // of this node's clock, which gives `since`: the earliest time at which the peer can have sent this
+    // report.
     let since = echoes.lock().receive(from, told_at.map(from_wire), heard.map(from_wire));
-    // `rules` is the newest version of the Raft log's commands that the peer supports. Tollgate 0.1.0 does not send it, which
-    // decodes as 0, so assume the first version.
+    // `rules` is the newest version of the Raft log's commands that the peer supports. Tollgate 0.1.0 does
+    // not send it, which decodes as 0, so assume the first version.
     let log_version = LogVersion(rules).max(LogVersion::FIRST);
     replica.deliver(PeerEvent::Beat { from, wall, since, digest_index, digest, disk_is_low, log_version });
 }
@@ -147,7 +152,8 @@ fn from_wire(v1::Moment { process, monotonic_ns }: v1::Moment) -> ClockEcho {
     ClockEcho { process, boot: Nanos(monotonic_ns) }
 }
 
-/// Why a Raft message is dropped before it reaches the replica. Some of these faults would make the raft crate panic.
+/// Why a Raft message is dropped before it reaches the replica. Some of these faults would make the raft
+/// crate panic.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The bytes are not a valid Raft message.
@@ -192,9 +198,9 @@ pub fn decode(bytes: &[u8], from: NodeId, own_id: NodeId) -> Result<Message, Mal
     Ok(message)
 }
 
-/// Accepts only the Raft message types that followers and leaders send to each other, except snapshots, which have their own RPC.
-/// Proposals, reads and leadership transfers reach the leader as forwarded calls instead. All other types are for use inside a
-/// node.
+/// Accepts only the Raft message types that followers and leaders send to each other, except snapshots, which
+/// have their own RPC. Proposals, reads and leadership transfers reach the leader as forwarded calls instead.
+/// All other types are for use inside a node.
 fn check_type(message: Message) -> Result<Message, Malformed> {
     match message.msg_type {
         MessageType::MsgAppend

@@ -10,12 +10,12 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// The timeout for connecting, and separately for the handshake of each of the connection's two streams (Raft messages and
-/// forwarded calls).
+/// The timeout for connecting, and separately for the handshake of each of the connection's two streams (Raft
+/// messages and forwarded calls).
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The keep-alive ping interval and the ping timeout, both as multiples of the election timeout. A peer that vanishes without
-/// closing the connection is detected after their sum.
+/// The keep-alive ping interval and the ping timeout, both as multiples of the election timeout. A peer that
+/// vanishes without closing the connection is detected after their sum.
 const KEEP_ALIVE_INTERVAL_FACTOR: u32 = 2;
 const KEEP_ALIVE_TIMEOUT_FACTOR: u32 = 4;
 
@@ -65,8 +65,8 @@ fn message_suffix(status: Option<&Status>) -> String {
 }
 
 impl Dialer {
-    /// Connects to a node, over TLS if it is configured. Falls back to plain text if the TLS settings allow that, as they do
-    /// while a cluster migrates to TLS.
+    /// Connects to a node, over TLS if it is configured. Falls back to plain text if the TLS settings allow
+    /// that, as they do while a cluster migrates to TLS.
     pub(super) async fn open(&self, node: NodeId, address: &str) -> Result<Channel, LinkError> {
         let Some(tls) = &self.tls else { return connect(self.endpoint("http", address)?).await };
         let certificate_name = peer::name_of(&self.cluster, node);

@@ -1,5 +1,5 @@
-//! The `Discover` RPC, with which a new node asks its peers whether a cluster exists, and asks to join it. The messages are those
-//! of [`tollgate_replica::discovery`].
+//! The `Discover` RPC, with which a new node asks its peers whether a cluster exists, and asks to join it.
+//! The messages are those of [`tollgate_replica::discovery`].
 
 use std::time::Duration;
 
@@ -21,23 +21,24 @@ use super::{
     shared::TransportState,
 };
 
-/// How long a new node waits for the response to its `Discover` call. If the node asks to join, the leader must connect back to
-/// it and add it to the cluster within this time.
+/// How long a new node waits for the response to its `Discover` call. If the node asks to join, the leader
+/// must connect back to it and add it to the cluster within this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When a new node asks to join, the leader connects back to it and then adds it to the cluster. This is the timeout of each
-/// step.
+/// When a new node asks to join, the leader connects back to it and then adds it to the cluster. This is the
+/// timeout of each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Dialer {
-    /// Asks the node at `address` whether it knows a cluster, or to let this node join. The error is a message for the operator.
+    /// Asks the node at `address` whether it knows a cluster, or to let this node join. The error is a
+    /// message for the operator.
     pub async fn discover(
         &self,
         address: &str,
         question: &DiscoveryRequest,
     ) -> Result<DiscoveryResponse, String> {
-        // The peer's id is unknown, so its TLS certificate passes verification only if it has the wildcard name that fits every
-        // node id.
+        // The peer's id is unknown, so its TLS certificate passes verification only if it has the wildcard
+        // name that fits every node id.
         let channel = self.open(NO_ID, address).await.map_err(|error| error.to_string())?;
         let request = DiscoverRequest { cluster: self.cluster.clone(), question: encode(question).into() };
         match timeout(ANSWER_TIMEOUT, PeerServiceClient::new(channel).discover(request)).await {
@@ -52,7 +53,8 @@ impl Dialer {
     }
 }
 
-/// Decodes a new node's request to find or join a cluster. Rejects it if that node is configured with another cluster name.
+/// Decodes a new node's request to find or join a cluster. Rejects it if that node is configured with another
+/// cluster name.
 pub(super) fn decode_question(request: &DiscoverRequest, cluster: &str) -> Result<DiscoveryRequest, Status> {
     if request.cluster != cluster {
         return Err(Status::failed_precondition(format!(
@@ -67,8 +69,8 @@ pub(super) fn encode_response(answer: &DiscoveryResponse) -> Response<DiscoverRe
     Response::new(DiscoverResponse { answer: encode(answer).into() })
 }
 
-/// Answers a new node that is looking for a cluster, on a node that already has an id. If the new node asks to join, first tries
-/// to add it.
+/// Answers a new node that is looking for a cluster, on a node that already has an id. If the new node asks
+/// to join, first tries to add it.
 pub(super) async fn answer(shared: &TransportState, question: DiscoveryRequest) -> DiscoveryResponse {
     let refusal = match question {
         DiscoveryRequest::Join(newcomer) => admit(shared, newcomer).await.err(),
@@ -92,7 +94,8 @@ async fn admit(shared: &TransportState, newcomer: Member) -> Result<(), String> 
         return Err(format!("it cannot reach this node at {address} (node.advertise): {reason}"));
     }
 
-    // From the outside in, the three results are those of the timeout, of the call, and of the membership change.
+    // From the outside in, the three results are those of the timeout, of the call, and of the membership
+    // change.
     match timeout(STEP_TIMEOUT, shared.replica.call(Call::Admit(newcomer))).await {
         Ok(Ok(Reply::Changed(Ok(MemberChange::Added(added))))) => {
             info!(member = added.member.id, peer_address = address, "a new node is added as a learner");

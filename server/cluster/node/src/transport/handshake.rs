@@ -1,7 +1,9 @@
-//! The [handshake](tollgate_replica::handshake) in gRPC: identities travel in metadata, and refusals in a status.
+//! The [handshake](tollgate_replica::handshake) in gRPC: identities travel in metadata, and refusals in a
+//! status.
 //!
-//! Each node sends an `Introduction` of itself, and the calling node also names the `Addressee` that it expects to reach. An
-//! incarnation is the random id of a node's data directory. A founding identifies a cluster by a random id and its creation time.
+//! Each node sends an `Introduction` of itself, and the calling node also names the `Addressee` that it
+//! expects to reach. An incarnation is the random id of a node's data directory. A founding identifies a
+//! cluster by a random id and its creation time.
 
 use std::collections::HashMap;
 
@@ -32,8 +34,8 @@ const DOMAIN: &str = "tollgate";
 const DECIMAL: u32 = 10;
 const HEXADECIMAL: u32 = 16;
 
-/// Writes a node's identity into the metadata of a handshake request or response. A value that is not valid in gRPC metadata is
-/// omitted; the receiving node then reports the missing key.
+/// Writes a node's identity into the metadata of a handshake request or response. A value that is not valid
+/// in gRPC metadata is omitted; the receiving node then reports the missing key.
 pub fn write_introduction(introduction: &Introduction, metadata: &mut MetadataMap) {
     insert(metadata, CLUSTER, &introduction.cluster);
     if let Some(founding) = introduction.founding {
@@ -77,8 +79,8 @@ pub fn read_addressee(metadata: &MetadataMap) -> Result<Addressee, Status> {
     })
 }
 
-/// Builds the gRPC status with which this node refuses another node's handshake. The status includes `founding`, which identifies
-/// this node's cluster by its creation time and a random number.
+/// Builds the gRPC status with which this node refuses another node's handshake. The status includes
+/// `founding`, which identifies this node's cluster by its creation time and a random number.
 pub fn write_refusal(mismatch: &Mismatch, founding: Option<Founding>) -> Status {
     let mut metadata = HashMap::from([("node".to_owned(), mismatch.node().to_string())]);
     if let Some(founding) = founding {
@@ -88,8 +90,9 @@ pub fn write_refusal(mismatch: &Mismatch, founding: Option<Founding>) -> Status 
     Status::with_error_details(Code::FailedPrecondition, mismatch.to_string(), details)
 }
 
-/// Parses another node's refusal of the handshake. Returns `None` unless the refusal says that this node does not belong to the
-/// cluster. Otherwise returns the reason, and the identity (`Founding`) of the other node's cluster.
+/// Parses another node's refusal of the handshake. Returns `None` unless the refusal says that this node does
+/// not belong to the cluster. Otherwise returns the reason, and the identity (`Founding`) of the other node's
+/// cluster.
 pub fn read_refusal(refusal: &Status, this: &Identity) -> Option<(Expelled, Option<Founding>)> {
     let info = refusal.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
     let node = info.metadata.get("node")?.parse().ok()?;
@@ -125,7 +128,8 @@ fn required_text<'a>(metadata: &'a MetadataMap, key: &'static str) -> Result<&'a
         .ok_or_else(|| Status::invalid_argument(format!("metadata {key} is missing: this port is for nodes")))
 }
 
-/// Reads a key that may be absent. A malformed value is an error, because treating it as absent would skip a handshake check.
+/// Reads a key that may be absent. A malformed value is an error, because treating it as absent would skip a
+/// handshake check.
 fn optional_text<'a>(metadata: &'a MetadataMap, key: &'static str) -> Result<Option<&'a str>, Status> {
     let Some(value) = metadata.get(key) else { return Ok(None) };
     match value.to_str() {
@@ -134,8 +138,8 @@ fn optional_text<'a>(metadata: &'a MetadataMap, key: &'static str) -> Result<Opt
     }
 }
 
-/// Reads the newest version of the Raft log's commands that a node supports. Tollgate 0.1.0 does not send it, so it defaults to
-/// the first version.
+/// Reads the newest version of the Raft log's commands that a node supports. Tollgate 0.1.0 does not send it,
+/// so it defaults to the first version.
 fn read_log_version(metadata: &MetadataMap) -> Result<LogVersion, Status> {
     if !metadata.contains_key(LOG_VERSION) {
         return Ok(LogVersion::FIRST);

@@ -1,5 +1,5 @@
-//! The connection to one peer, with reconnects: one HTTP/2 connection, on it one stream of Raft messages and one of
-//! forwarded calls, both long-lived. When either ends, both are closed.
+//! The connection to one peer, with reconnects: one HTTP/2 connection, on it one stream of Raft messages and
+//! one of forwarded calls, both long-lived. When either ends, both are closed.
 
 use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
@@ -38,15 +38,16 @@ const MESSAGES_QUEUED_MAX: usize = 4_096;
 /// The pause before the first reconnect; it is doubled with each failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
-/// The longest pause between attempts to reconnect. If a peer comes back, this node reconnects within this time, or at once if
-/// the peer connects first.
+/// The longest pause between attempts to reconnect. If a peer comes back, this node reconnects within this
+/// time, or at once if the peer connects first.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The connection to one peer.
 pub struct Link {
     peer: NodeId,
     address: String,
-    // `None` while there is no connection: messages that are sent then are dropped, so that they do not pile up.
+    // `None` while there is no connection: messages that are sent then are dropped, so that they do not pile
+    // up.
     connection: Mutex<Option<Connection>>,
     backoff_skipped: Notify,
 }
@@ -75,7 +76,8 @@ impl Link {
         self.backoff_skipped.notify_one();
     }
 
-    /// Queues a Raft message or a periodic status report for the peer. Drops it if there is no connection or the queue is full.
+    /// Queues a Raft message or a periodic status report for the peer. Drops it if there is no connection or
+    /// the queue is full.
     pub fn send(&self, outgoing: Outgoing) {
         if let Some(connection) = self.connection.lock().as_ref() {
             let _ = connection.messages.try_send(outgoing);
@@ -91,7 +93,8 @@ impl Link {
         }
     }
 
-    /// Gives an undelivered permit back to this link's peer, which must be the leader. Returns false if there is no connection.
+    /// Gives an undelivered permit back to this link's peer, which must be the leader. Returns false if there
+    /// is no connection.
     pub fn give_back(&self, permit: PermitId) -> bool {
         let connection = self.connection.lock();
         let Some(connection) = connection.as_ref() else { return false };
@@ -99,8 +102,8 @@ impl Link {
         true
     }
 
-    /// Fails all calls that were forwarded to the peer and have no reply yet, with `OutcomeUnknown`. Call it when the peer has
-    /// lost leadership.
+    /// Fails all calls that were forwarded to the peer and have no reply yet, with `OutcomeUnknown`. Call it
+    /// when the peer has lost leadership.
     pub fn fail_open_calls(&self) {
         if let Some(connection) = self.connection.lock().as_ref() {
             connection.calls.fail_all();
@@ -153,7 +156,8 @@ impl Link {
         }
     }
 
-    /// Warns of the first failure in an outage, and whenever the reason changes. Logs a repeated reason only at debug level.
+    /// Warns of the first failure in an outage, and whenever the reason changes. Logs a repeated reason only
+    /// at debug level.
     fn log_failure_to_connect(&self, lost: &LinkError, last_warning: &mut Option<String>) {
         let reason = lost.to_string();
         if last_warning.as_ref() != Some(&reason) {
@@ -164,7 +168,8 @@ impl Link {
         }
     }
 
-    /// Makes the connection available to senders, and receives replies until either stream ends. Returns why it ended.
+    /// Makes the connection available to senders, and receives replies until either stream ends. Returns why
+    /// it ended.
     async fn run_connection(
         &self,
         shared: &TransportState,
@@ -218,15 +223,16 @@ impl Link {
     }
 }
 
-/// The identity that the peer stated in the handshake, and the response streams that it sends on the connection.
+/// The identity that the peer stated in the handshake, and the response streams that it sends on the
+/// connection.
 struct Streams {
     peer: Introduction,
     acks: Streaming<PeerAck>,
     replies: Streaming<ForwardReply>,
 }
 
-/// When dropped, marks the link as disconnected and fails its open calls. So however the link's task ends, no caller is
-/// left waiting for a reply that cannot come.
+/// When dropped, marks the link as disconnected and fails its open calls. So however the link's task ends, no
+/// caller is left waiting for a reply that cannot come.
 struct ConnectionGuard<'a> {
     link: &'a Link,
     calls: Arc<ForwardedCalls>,

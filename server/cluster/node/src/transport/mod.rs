@@ -1,14 +1,15 @@
 //! The network between nodes, over gRPC (`tollgate.peer.v1`).
 //!
-//! Every node keeps a connection to every other node. A node sends its messages on the connection that it opened; only replies to
-//! calls travel the other way. So each pair of nodes has two connections. Losing one of them cuts one direction, which Raft
-//! tolerates.
+//! Every node keeps a connection to every other node. A node sends its messages on the connection that it
+//! opened; only replies to calls travel the other way. So each pair of nodes has two connections. Losing one
+//! of them cuts one direction, which Raft tolerates.
 //!
 //! * [`handshake`]: checks which nodes may connect to each other. No message passes before it.
 //! * [`link`]: the connection to one peer, with reconnects. [`dial`] opens it.
-//! * [`discover`]: cluster discovery for nodes without an id. [`newcomer`] serves the peer port of such a node.
-//! * [`converse`]: Raft messages and beats (periodic status reports). They can be lost, and are validated before the replica sees
-//!   them.
+//! * [`discover`]: cluster discovery for nodes without an id. [`newcomer`] serves the peer port of such a
+//!   node.
+//! * [`converse`]: Raft messages and beats (periodic status reports). They can be lost, and are validated
+//!   before the replica sees them.
 //! * [`calls`] and [`serve`]: the follower's and the leader's side of forwarded client calls.
 //! * [`snapshot`]: Raft snapshots in chunks.
 //! * [`service`]: the gRPC service that the other nodes call.
@@ -55,19 +56,21 @@ use self::{
 };
 use crate::{router::Forward, version::Versions};
 
-/// Maximum size of a message between nodes. It is far above the batch size, because a single large entry or reply cannot be split.
+/// Maximum size of a message between nodes. It is far above the batch size, because a single large entry or
+/// reply cannot be split.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// How long to wait for replies from a node that has just lost leadership. After a graceful transfer, it still sends some replies.
+/// How long to wait for replies from a node that has just lost leadership. After a graceful transfer, it
+/// still sends some replies.
 const LATE_REPLIES_MAX: Duration = Duration::from_millis(250);
 
-/// The number of attempts to return an undelivered permit to the leader, and the pause between them. After the last attempt, the
-/// permit's lease is left to expire.
+/// The number of attempts to return an undelivered permit to the leader, and the pause between them. After
+/// the last attempt, the permit's lease is left to expire.
 const GIVE_BACK_ATTEMPTS: u32 = 100;
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often the leader looks for connected members whose incarnation (the random id of their data directory) the cluster has not
-/// recorded yet.
+/// How often the leader looks for connected members whose incarnation (the random id of their data directory)
+/// the cluster has not recorded yet.
 const REGISTER_EVERY: Duration = Duration::from_millis(250);
 
 /// Sends messages and calls to the other nodes. Must be made and used inside a tokio runtime.
@@ -78,9 +81,10 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Starts the transport of this node, which other nodes reach at `address`. Connections that are silent for several election
-    /// timeouts are closed. If `tls` is set, outgoing connections use it. If the other nodes report that this node does not belong
-    /// to the cluster, the reason is sent to `expelled`, and the process must stop.
+    /// Starts the transport of this node, which other nodes reach at `address`. Connections that are silent
+    /// for several election timeouts are closed. If `tls` is set, outgoing connections use it. If the other
+    /// nodes report that this node does not belong to the cluster, the reason is sent to `expelled`, and the
+    /// process must stop.
     pub fn start(
         identity: Identity,
         address: &str,
@@ -130,7 +134,8 @@ impl Transport {
 
 impl Peers for Transport {
     fn send(&self, message: Message) {
-        // A node whose disk seems to have been wiped may have forgotten its votes, so it must stay out of Raft.
+        // A node whose disk seems to have been wiped may have forgotten its votes, so it must stay out of
+        // Raft.
         if let Some(link) = self.shared.link(message.to)
             && !self.shared.must_withhold_raft_messages()
         {
@@ -150,7 +155,8 @@ impl Peers for Transport {
                 Ok(()) => info!(to, index = message.get_snapshot().get_metadata().index, "snapshot sent"),
                 Err(reason) => warn!(to, reason, "the snapshot was not delivered"),
             }
-            // Report whether the snapshot was delivered. Raft sends this peer no further log entries until it gets this report.
+            // Report whether the snapshot was delivered. Raft sends this peer no further log entries until it
+            // gets this report.
             shared.replica.report(PeerEvent::SnapshotSent { to, delivered: sent.is_ok() }).await;
         });
     }
@@ -177,8 +183,8 @@ impl Forward for Transport {
     }
 }
 
-/// Gives an undelivered permit back to the leader, and retries until a leader is reachable. If the receiving node has just lost
-/// leadership, it forwards the permit to the new leader.
+/// Gives an undelivered permit back to the leader, and retries until a leader is reachable. If the receiving
+/// node has just lost leadership, it forwards the permit to the new leader.
 async fn give_back_at_leader(shared: Arc<TransportState>, permit: PermitId) {
     let status = shared.replica.status();
     for _ in 0..GIVE_BACK_ATTEMPTS {
@@ -196,7 +202,8 @@ async fn give_back_at_leader(shared: Arc<TransportState>, permit: PermitId) {
     }
 }
 
-/// Fails the calls in flight to a node when it loses leadership. Otherwise they would hang until the keep-alive timeout.
+/// Fails the calls in flight to a node when it loses leadership. Otherwise they would hang until the
+/// keep-alive timeout.
 async fn fail_calls_of_deposed_leaders(shared: Arc<TransportState>) {
     let mut status = shared.replica.status();
     let mut leader = status.borrow_and_update().leader;
@@ -220,8 +227,8 @@ async fn fail_calls_of_deposed_leaders(shared: Arc<TransportState>) {
     }
 }
 
-/// While this node leads, records in the Raft log the incarnation (random data directory id) of itself and of each member that
-/// has connected. The cluster can then recognize a member that comes back with a wiped disk.
+/// While this node leads, records in the Raft log the incarnation (random data directory id) of itself and of
+/// each member that has connected. The cluster can then recognize a member that comes back with a wiped disk.
 async fn register_incarnations(shared: Arc<TransportState>) {
     let status = shared.replica.status();
     let mut ticks = time::interval(REGISTER_EVERY);

@@ -1,4 +1,5 @@
-//! `PeerService` for a node that has no id yet. It answers other nodes that are looking for a cluster, and takes no part in Raft.
+//! `PeerService` for a node that has no id yet. It answers other nodes that are looking for a cluster, and
+//! takes no part in Raft.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -28,8 +29,9 @@ pub struct NewcomerService {
 }
 
 impl NewcomerService {
-    /// Refuses a Raft message stream or a forwarded call, because this node is not a member yet. The sender must be a member of
-    /// an existing cluster, so its address is recorded for this node's search for a cluster.
+    /// Refuses a Raft message stream or a forwarded call, because this node is not a member yet. The sender
+    /// must be a member of an existing cluster, so its address is recorded for this node's search for a
+    /// cluster.
     fn refuse<T>(&self, request: &Request<T>) -> Status {
         if let Ok(caller) = read_introduction(request.metadata())
             && caller.cluster == self.cluster
@@ -73,8 +75,8 @@ impl PeerService for NewcomerService {
     ) -> Result<Response<DiscoverResponse>, Status> {
         let question = discover::decode_question(request.get_ref(), &self.cluster)?;
         let mut newcomer = self.newcomer.lock();
-        // After a confirmation, the asking node may found a cluster that lists this node's incarnation (the random id of its data
-        // directory). So make the incarnation survive restarts first.
+        // After a confirmation, the asking node may found a cluster that lists this node's incarnation (the
+        // random id of its data directory). So make the incarnation survive restarts first.
         if question == DiscoveryRequest::Confirm {
             persist_incarnation(&self.data_dir).map_err(|error| Status::unavailable(error.to_string()))?;
         }

@@ -1,6 +1,7 @@
 //! The leader's side of the `Forward` stream: passes calls that other nodes forward to this node's replica.
 //!
-//! An *outcome* is the encoded reply to one call, with the id of that call. A `ForwardReply` is a message of several outcomes.
+//! An *outcome* is the encoded reply to one call, with the id of that call. A `ForwardReply` is a message of
+//! several outcomes.
 
 use std::{collections::BTreeSet, future, mem, pin::Pin};
 
@@ -27,15 +28,17 @@ use super::{
 };
 use crate::open_calls::OpenCalls;
 
-/// Maximum number of replies in one message. Further replies go into the next message, so that early replies are not delayed.
+/// Maximum number of replies in one message. Further replies go into the next message, so that early replies
+/// are not delayed.
 const OUTCOMES_PER_MESSAGE: usize = 1_024;
 
-/// Maximum bytes of replies in one message, unless a single reply is larger. Resource pages and usage replies can take megabytes,
-/// and peers limit the message size.
+/// Maximum bytes of replies in one message, unless a single reply is larger. Resource pages and usage replies
+/// can take megabytes, and peers limit the message size.
 const OUTCOME_BYTES_PER_MESSAGE: usize = 1 << 20;
 
-/// Passes the calls of a stream to the replica, and sends each reply as soon as it is decided. When the stream ends, the calls
-/// that are still open are cancelled, and any permits granted to them are returned to the limiter.
+/// Passes the calls of a stream to the replica, and sends each reply as soon as it is decided. When the
+/// stream ends, the calls that are still open are cancelled, and any permits granted to them are returned to
+/// the limiter.
 pub async fn serve(
     mut inbound: Streaming<ForwardBatch>,
     from: NodeId,
@@ -96,8 +99,8 @@ impl ServedCalls {
         }
     }
 
-    /// Handles one message from a follower: cancels the calls that it lists as cancelled, and starts its new calls. If a message
-    /// contains both a call and that call's cancellation, the call is never started.
+    /// Handles one message from a follower: cancels the calls that it lists as cancelled, and starts its new
+    /// calls. If a message contains both a call and that call's cancellation, the call is never started.
     fn receive(&mut self, batch: ForwardBatch, from: NodeId, replica: &ReplicaHandle) {
         let ForwardBatch { group_id, mut calls, cancelled } = batch;
         let mut cancelled_before_start = BTreeSet::new();
@@ -113,15 +116,16 @@ impl ServedCalls {
         self.start(group_id, calls, from, replica);
     }
 
-    /// Decodes forwarded calls and submits them to the replica. Queues an error reply for each call that is invalid or over the
-    /// limit.
+    /// Decodes forwarded calls and submits them to the replica. Queues an error reply for each call that is
+    /// invalid or over the limit.
     fn start(&mut self, group: u64, forwarded: Vec<ForwardedCall>, from: NodeId, replica: &ReplicaHandle) {
         let mut admitted = Vec::with_capacity(forwarded.len());
         let mut calls = Vec::with_capacity(forwarded.len());
         for ForwardedCall { id, call } in forwarded {
             match decode(group, &call) {
-                // The follower is giving back a permit that it could not deliver to its client. This frees capacity and needs no
-                // reply, so it bypasses the limit on calls in flight and is never dropped under overload.
+                // The follower is giving back a permit that it could not deliver to its client. This frees
+                // capacity and needs no reply, so it bypasses the limit on calls in flight and is never
+                // dropped under overload.
                 Ok(Call::Command { command: Command::GiveBack(permit), .. }) => {
                     replica.give_back(permit);
                 }
@@ -138,8 +142,8 @@ impl ServedCalls {
                 }
                 Err(reason) => {
                     warn!(from, reason, "a forwarded call is refused");
-                    // The call cannot be decoded or is not allowed, so it had no effect. Reply `NotLeader`, so that the follower
-                    // retries the call until its timeout for finding a leader expires.
+                    // The call cannot be decoded or is not allowed, so it had no effect. Reply `NotLeader`,
+                    // so that the follower retries the call until its timeout for finding a leader expires.
                     self.refuse(id, ReplicaError::NotLeader { leader: None });
                 }
             }
@@ -154,7 +158,8 @@ impl ServedCalls {
         self.unsent.push(encode(id, &Err(error)));
     }
 
-    /// Submits calls to the replica, and tracks them until they are decided. `admitted[i]` describes `calls[i]`.
+    /// Submits calls to the replica, and tracks them until they are decided. `admitted[i]` describes
+    /// `calls[i]`.
     fn submit(&mut self, calls: Vec<Call>, admitted: Vec<AdmittedCall>, replica: &ReplicaHandle) {
         let replies = replica.call_batch(calls);
         for (index, AdmittedCall { id, may_wait }) in admitted.iter().enumerate() {

@@ -29,11 +29,12 @@ use super::{
     snapshot,
 };
 
-/// Capacity of the queue of reply messages for one peer. When it is full, the node stops reading that peer's calls, which gives
-/// back-pressure.
+/// Capacity of the queue of reply messages for one peer. When it is full, the node stops reading that peer's
+/// calls, which gives back-pressure.
 const REPLIES_QUEUED_MAX: usize = 64;
 
-/// How long a removed node's connection stays open, so that the node can learn of its removal and close the connection itself.
+/// How long a removed node's connection stays open, so that the node can learn of its removal and close the
+/// connection itself.
 const REMOVED_PEER_GRACE: Duration = Duration::from_secs(1);
 
 /// Implements `PeerService` for a node that has an id.
@@ -41,7 +42,8 @@ pub struct Peer {
     shared: Arc<TransportState>,
     /// The threads that decode forwarded calls and encode their replies.
     threads: Threads,
-    // Limits this node to receiving one snapshot at a time, because a snapshot may be large and is held in memory.
+    // Limits this node to receiving one snapshot at a time, because a snapshot may be large and is held in
+    // memory.
     installing: Semaphore,
 }
 
@@ -50,7 +52,8 @@ impl Peer {
         Peer { shared, threads, installing: Semaphore::new(1) }
     }
 
-    /// Runs the handshake, which checks who the caller says it is, and which node it means to reach. Returns the caller's id.
+    /// Runs the handshake, which checks who the caller says it is, and which node it means to reach. Returns
+    /// the caller's id.
     fn admit_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = read_introduction(request.metadata())?;
         let addressee = read_addressee(request.metadata())?;
@@ -86,7 +89,8 @@ impl PeerService for Peer {
     type ConverseStream = ReceiverStream<Result<PeerAck, Status>>;
     type ForwardStream = ReceiverStream<Result<ForwardReply, Status>>;
 
-    /// Receives a peer's Raft messages and status reports. The response stream only tells the peer when and why this ends.
+    /// Receives a peer's Raft messages and status reports. The response stream only tells the peer when and
+    /// why this ends.
     async fn converse(
         &self,
         request: Request<Streaming<PeerBatch>>,
@@ -101,7 +105,8 @@ impl PeerService for Peer {
             let _connection_guard = connection_guard;
             let is_accepted = || shared.accepts_messages_from(from);
             let own_id = shared.identity.node;
-            // `echoes` keeps the peer's clock reading, which this node sends back so that the peer can compare clocks.
+            // `echoes` keeps the peer's clock reading, which this node sends back so that the peer can
+            // compare clocks.
             let conversation =
                 converse::receive(inbound, from, own_id, &shared.replica, &shared.echoes, is_accepted);
             match shared.closed.run_until_cancelled(conversation).await {
@@ -110,8 +115,8 @@ impl PeerService for Peer {
                     // Send the error to the peer, which logs it and is the node that can fix it.
                     let _ = acks.send(Err(status)).await;
                 }
-                // The peer was removed from the cluster. Keep the connection open briefly: if the peer forwarded the removal
-                // request itself, it is still waiting for the reply.
+                // The peer was removed from the cluster. Keep the connection open briefly: if the peer
+                // forwarded the removal request itself, it is still waiting for the reply.
                 Some(StreamEnd::Removed) => {
                     shared.closed.run_until_cancelled(sleep(REMOVED_PEER_GRACE)).await;
                 }
@@ -155,7 +160,8 @@ impl PeerService for Peer {
         Ok(self.response_with_identity(SnapshotReceipt {}))
     }
 
-    /// Answers a new node that wants to find or join the cluster. It is no member yet, so there is no handshake.
+    /// Answers a new node that wants to find or join the cluster. It is no member yet, so there is no
+    /// handshake.
     async fn discover(
         &self,
         request: Request<DiscoverRequest>,

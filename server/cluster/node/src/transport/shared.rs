@@ -1,8 +1,8 @@
 //! The state of this node's peers, shared by the transport's links, service and tasks.
 //!
-//! This node keeps a link (an outgoing connection) to each peer, and `sync_links` adjusts the links when the peers change. Every
-//! connection begins with a handshake, which both ends check: see `admit_inbound` and `verify_outbound`. If enough peers reject
-//! this node, `record_rejection` stops the server.
+//! This node keeps a link (an outgoing connection) to each peer, and `sync_links` adjusts the links when the
+//! peers change. Every connection begins with a handshake, which both ends check: see `admit_inbound` and
+//! `verify_outbound`. If enough peers reject this node, `record_rejection` stops the server.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,8 +30,9 @@ use super::{
 };
 use crate::version::{VERSION, Versions};
 
-/// Maximum number of guests that this node connects back to. A guest is a node that has connected to this node but is not yet in
-/// its member list. This node still receives messages from further guests, but cannot reply to them.
+/// Maximum number of guests that this node connects back to. A guest is a node that has connected to this
+/// node but is not yet in its member list. This node still receives messages from further guests, but cannot
+/// reply to them.
 const GUESTS_MAX: usize = 16;
 
 /// The state that the links, the service and the transport's tasks share.
@@ -40,7 +41,8 @@ pub struct TransportState {
     /// What this node states about itself in handshakes.
     introduction: Introduction,
     pub(super) replica: ReplicaHandle,
-    /// The clock reading from each peer's last status report, which this node sends back so that the peer can compare clocks.
+    /// The clock reading from each peer's last status report, which this node sends back so that the peer can
+    /// compare clocks.
     pub(super) echoes: Mutex<Echoes>,
     versions: Versions,
     pub(super) dialer: Dialer,
@@ -79,8 +81,8 @@ impl Topology {
             wanted.insert(member.id, member.peer_address.clone());
         }
         wanted.remove(&own_id);
-        // Do not connect to a member that has this node's own address. That entry belongs to the old node that this node is
-        // replacing.
+        // Do not connect to a member that has this node's own address. That entry belongs to the old node
+        // that this node is replacing.
         if let Some(this_member) = self.members.by_id.get(&own_id) {
             wanted.retain(|_, address| *address != this_member.peer_address);
         }
@@ -132,8 +134,8 @@ impl TransportState {
         }
     }
 
-    /// Writes this node's [`Introduction`] into request or response metadata. Prefers the address that the cluster has recorded for
-    /// this node, because the listening address may be a wildcard such as 0.0.0.0.
+    /// Writes this node's [`Introduction`] into request or response metadata. Prefers the address that the
+    /// cluster has recorded for this node, because the listening address may be a wildcard such as 0.0.0.0.
     pub(super) fn write_own_introduction(&self, metadata: &mut MetadataMap) {
         let members = self.topology.lock().members.clone();
         let mut introduction = Introduction { founding: members.founding, ..self.introduction.clone() };
@@ -174,12 +176,14 @@ impl TransportState {
         self.topology.lock().members.by_id.get(&node)?.incarnation
     }
 
-    /// Whether to keep accepting messages from a connected node. False once that node has been removed from the cluster.
+    /// Whether to keep accepting messages from a connected node. False once that node has been removed from
+    /// the cluster.
     pub(super) fn accepts_messages_from(&self, from: NodeId) -> bool {
         !self.topology.lock().members.removed.contains(&from)
     }
 
-    /// Checks a calling node's handshake. On success, records the caller and makes sure that this node connects back.
+    /// Checks a calling node's handshake. On success, records the caller and makes sure that this node
+    /// connects back.
     pub(super) fn admit_inbound(
         self: &Arc<Self>,
         caller: &Introduction,
@@ -206,9 +210,9 @@ impl TransportState {
     /// Logs a failed handshake, and returns the error for the caller.
     fn refuse(&self, caller: &Introduction, mismatch: Mismatch, members: &Members) -> Status {
         warn!(caller = caller.node, address = caller.address, %mismatch, "a caller is refused");
-        // The calling node knows this node's id with a different data directory, so this node's disk was wiped. Record that
-        // here only if this node has no member list. A node with a member list learns it when the members reject its
-        // connections.
+        // The calling node knows this node's id with a different data directory, so this node's disk was
+        // wiped. Record that here only if this node has no member list. A node with a member list learns it
+        // when the members reject its connections.
         let own_disk_wiped = Mismatch::WipedData { node: self.identity.node };
         if members.by_id.is_empty() && mismatch == own_disk_wiped {
             self.record_rejection(&caller.address, caller.founding, Expelled::Wiped(self.identity.node));
@@ -216,7 +220,8 @@ impl TransportState {
         write_refusal(&mismatch, members.founding)
     }
 
-    /// Checks the handshake response of an outgoing connection: the node that responded must be the node `called`.
+    /// Checks the handshake response of an outgoing connection: the node that responded must be the node
+    /// `called`.
     pub(super) fn verify_outbound(&self, called: NodeId, response: &Introduction) -> Result<(), Mismatch> {
         let members = self.topology.lock().members.clone();
         handshake::accept(&self.identity, &members, called, response)?;
@@ -230,14 +235,15 @@ impl TransportState {
         self.replica.status().borrow().log_version
     }
 
-    /// Records the Tollgate version and the incarnation (random data directory id) of a node that passed the handshake.
+    /// Records the Tollgate version and the incarnation (random data directory id) of a node that passed the
+    /// handshake.
     fn record_peer(&self, peer: &Introduction) {
         self.versions.record(peer.node, &peer.version);
         self.topology.lock().incarnations.insert(peer.node, peer.incarnation);
     }
 
-    /// Connects back to a node that is not in the member list. A joining node needs this to reply to the leader before it has the
-    /// list.
+    /// Connects back to a node that is not in the member list. A joining node needs this to reply to the
+    /// leader before it has the list.
     fn add_guest(self: &Arc<Self>, guest: &Introduction) {
         {
             let mut topology = self.topology.lock();
@@ -259,7 +265,8 @@ impl TransportState {
         self.topology.lock().rejections.withdraw(address);
     }
 
-    /// Records whether `failure` says that the peer at `address` rejects this node. If enough peers do, this node stops.
+    /// Records whether `failure` says that the peer at `address` rejects this node. If enough peers do, this
+    /// node stops.
     pub(super) fn check_for_rejection(&self, address: &str, failure: &LinkError) {
         let rejection = match failure {
             LinkError::Refused(refusal) => read_refusal(refusal, &self.identity),
@@ -272,15 +279,16 @@ impl TransportState {
         }
     }
 
-    /// Whether this node must not send Raft messages because its disk seems to have been wiped: its data directory is empty, but
-    /// a peer has seen its node id with a different data directory. See [`PeerRejections::must_withhold_raft_messages`].
+    /// Whether this node must not send Raft messages because its disk seems to have been wiped: its data
+    /// directory is empty, but a peer has seen its node id with a different data directory. See
+    /// [`PeerRejections::must_withhold_raft_messages`].
     pub(super) fn must_withhold_raft_messages(&self) -> bool {
         let applied_index = self.replica.status().borrow().applied_index;
         self.topology.lock().rejections.must_withhold_raft_messages(applied_index)
     }
 
-    /// Records that the peer at `address` rejects this node as a member. Signals the server to stop if enough peers agree.
-    /// `founding` identifies that peer's cluster.
+    /// Records that the peer at `address` rejects this node as a member. Signals the server to stop if enough
+    /// peers agree. `founding` identifies that peer's cluster.
     fn record_rejection(&self, address: &str, founding: Option<Founding>, reason: Expelled) {
         let Topology { rejections, members, .. } = &mut *self.topology.lock();
         if let Some(reason) = rejections.add(address, founding, reason, members) {
@@ -311,7 +319,8 @@ impl TransportState {
         }
     }
 
-    /// Members that passed the handshake, and whose incarnation (random data directory id) the cluster has not recorded.
+    /// Members that passed the handshake, and whose incarnation (random data directory id) the cluster has
+    /// not recorded.
     pub(super) fn unregistered_incarnations(&self) -> Vec<(NodeId, Incarnation)> {
         let topology = self.topology.lock();
         let unknown = topology.members.by_id.values().filter(|member| member.incarnation.is_none());

@@ -1,5 +1,5 @@
-//! Sends a Raft snapshot to a follower: in chunks, so that neither node holds it in one message, and with a checksum over
-//! all of it, so that the follower detects damage.
+//! Sends a Raft snapshot to a follower: in chunks, so that neither node holds it in one message, and with a
+//! checksum over all of it, so that the follower detects damage.
 
 use std::{
     fs::File,
@@ -20,15 +20,15 @@ use super::converse::{RAFT_GROUP_ID, decode};
 /// Bytes of data in one chunk.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-/// Maximum size of a received snapshot, which is held in memory. The largest possible state is smaller, as docs/operating/sizing.md works
-/// out.
+/// Maximum size of a received snapshot, which is held in memory. The largest possible state is smaller, as
+/// docs/operating/sizing.md works out.
 const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
 
 /// Number of chunks to read ahead from disk while sending.
 const CHUNKS_AHEAD: usize = 2;
 
-/// Streams the snapshot file in chunks, which are read on a blocking thread. After a read error, the stream ends without its
-/// checksum, so the receiver rejects the snapshot.
+/// Streams the snapshot file in chunks, which are read on a blocking thread. After a read error, the stream
+/// ends without its checksum, so the receiver rejects the snapshot.
 pub fn chunks(message: &Message, file: File) -> io::Result<ReceiverStream<SnapshotChunk>> {
     let message = Bytes::from(message.write_to_bytes().map_err(io::Error::other)?);
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
@@ -50,7 +50,8 @@ fn send_chunks(message: Bytes, mut file: File, chunks: &mpsc::Sender<SnapshotChu
         (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut buffer)?;
         if buffer.is_empty() {
             let last = SnapshotChunk { crc: Some(crc.finalize()), ..SnapshotChunk::default() };
-            // Ignore a send error: it means that the RPC that transfers the snapshot has failed, and that RPC's status says why.
+            // Ignore a send error: it means that the RPC that transfers the snapshot has failed, and that
+            // RPC's status says why.
             let _ = chunks.blocking_send(last);
             break;
         }

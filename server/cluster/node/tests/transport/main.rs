@@ -128,7 +128,8 @@ impl Node {
         with_timeout(self.inbox.peer_events.recv()).await.expect("the handle is open")
     }
 
-    /// Waits for the next status report, and returns the earliest time at which it can have been sent. Skips other events.
+    /// Waits for the next status report, and returns the earliest time at which it can have been sent. Skips
+    /// other events.
     async fn next_echoed_clock(&mut self) -> Option<Nanos> {
         loop {
             if let PeerEvent::Beat { since, .. } = self.next_event().await {
@@ -179,7 +180,8 @@ async fn connected_pair() -> (Node, Node) {
 /// Waits until `from` can forward calls to `to`.
 async fn wait_until_connected(from: &Node, to: &Node) {
     with_timeout(async {
-        // Without a connection the call fails at once. With a connection it times out, because the test sends no reply.
+        // Without a connection the call fails at once. With a connection it times out, because the test sends
+        // no reply.
         while timeout(Duration::from_millis(10), forward(from, to.id, query())).await.is_ok() {
             sleep(Duration::from_millis(5)).await;
         }
@@ -252,7 +254,8 @@ async fn a_forwarded_call_gets_the_reply_or_error_of_the_other_node() {
                 Call::Query(Query::Cluster) => Ok(Reply::Cluster(Box::new(view))),
                 _ => Err(ReplicaError::StorageFull),
             };
-            // The calls that `wait_until_connected` made have been cancelled, so their replies cannot be delivered.
+            // The calls that `wait_until_connected` made have been cancelled, so their replies cannot be
+            // delivered.
             let _ = pending.caller.send(answer);
         }
     });
@@ -307,7 +310,8 @@ async fn open_calls_fail_when_the_connection_or_the_leader_is_lost() {
     node1.inbox.status.send_modify(|status| status.leader = None);
     assert_eq!(with_timeout(deposed).await, Err(ReplicaError::OutcomeUnknown));
 
-    // Lose the connection while a call is in flight. Later calls fail with `NotLeader`, because they are never sent.
+    // Lose the connection while a call is in flight. Later calls fail with `NotLeader`, because they are
+    // never sent.
     let lost = forward(&node1, 2, query());
     node2.stop.cancel();
     node2.transport.close();
@@ -345,7 +349,8 @@ async fn a_joining_node_learns_the_address_of_a_peer_from_its_inbound_connection
 
 #[tokio::test]
 async fn a_handshake_advertises_the_address_from_the_member_list_instead_of_the_listen_address() {
-    // A node that has joined knows only its listen address, which other nodes may be unable to reach (0.0.0.0).
+    // A node that has joined knows only its listen address, which other nodes may be unable to reach
+    // (0.0.0.0).
     let mut joined = Node::start_advertising(CLUSTER, 1, original_disk_id(1), |_| "127.0.0.1:1".into()).await;
     let newcomer = Node::start(4).await;
     joined.set_members([joined.member(), newcomer.member()]);

@@ -21,7 +21,8 @@ impl Lines {
             timers.extend(state.next_check.timer().map(|due| (due, line.clone())));
             empty_lines.extend(state.emptied_sequence.map(|sequence| (sequence, line.clone())));
             let next = self.next(line).map(|next| next.arrival);
-            // Check that no wake-up is lost: a line's next request must be scheduled for a check, or already known to be blocked.
+            // Check that no wake-up is lost: a line's next request must be scheduled for a check, or already
+            // known to be blocked.
             let is_known_blocked = state.known_blocked.map(|blocked| blocked.arrival) == next;
             assert!(
                 state.queue.is_empty() || state.next_check.is_pending() || is_known_blocked,

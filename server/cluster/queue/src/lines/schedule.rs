@@ -1,10 +1,10 @@
-//! Schedules when the next request of each wait line is checked against the limits: when the limit that blocks the line is
-//! expected to have room, and when something changes.
+//! Schedules when the next request of each wait line is checked against the limits: when the limit that
+//! blocks the line is expected to have room, and when something changes.
 //!
 //! An empty key in a line stands for any key.
 //!
-//! A request is identified by its `arrival`. One request may hold a *reservation*: a place in several lines at once. If another
-//! request overtakes it, the reservation is weakened, and blocks only lower priorities.
+//! A request is identified by its `arrival`. One request may hold a *reservation*: a place in several lines
+//! at once. If another request overtakes it, the reservation is weakened, and blocks only lower priorities.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -14,8 +14,9 @@ use super::{Lines, NextCheck, PendingCheck};
 use crate::QueueTime;
 
 impl Lines {
-    /// Records that the next request of a wait line cannot be granted yet. It is checked again after the duration `frees_in`,
-    /// when its limit or other obstacle clears, or earlier if something changes. `None` means that this time is unknown.
+    /// Records that the next request of a wait line cannot be granted yet. It is checked again after the
+    /// duration `frees_in`, when its limit or other obstacle clears, or earlier if something changes. `None`
+    /// means that this time is unknown.
     pub fn mark_blocked(&mut self, line: &WaitLine, frees_in: Option<Nanos>) {
         let next = self.next(line);
         let Some(state) = self.lines.get_mut(line) else { return };
@@ -40,7 +41,8 @@ impl Lines {
         self.timers.first().map(|(due, _)| *due)
     }
 
-    /// For every wait line whose timer has expired by `now`, schedules a check of whether its next request can be granted.
+    /// For every wait line whose timer has expired by `now`, schedules a check of whether its next request
+    /// can be granted.
     pub fn schedule_due(&mut self, now: QueueTime) {
         self.now = now;
         while let Some((due, line)) = self.timers.first()
@@ -52,8 +54,9 @@ impl Lines {
         }
     }
 
-    /// Schedules a check of whether the next request in the wait line `line` can be granted. Also schedules the lines in which
-    /// individual budgets wait for the same limit or pause. The `budget` field of `line` must be `None`.
+    /// Schedules a check of whether the next request in the wait line `line` can be granted. Also schedules
+    /// the lines in which individual budgets wait for the same limit or pause. The `budget` field of `line`
+    /// must be `None`.
     pub fn schedule_with_budget_lines(&mut self, line: &WaitLine) {
         self.schedule_check(line);
         self.schedule_budget_lines(line);
@@ -67,8 +70,8 @@ impl Lines {
         }
     }
 
-    /// Schedules a check of whether the wait line's next request can be granted, unless that request was already found to be
-    /// blocked.
+    /// Schedules a check of whether the wait line's next request can be granted, unless that request was
+    /// already found to be blocked.
     pub fn schedule_check_unless_blocked(&mut self, line: &WaitLine) {
         self.weaken_reservation_if_overtaken(line);
         let next = self.next(line);
@@ -82,12 +85,13 @@ impl Lines {
         }
     }
 
-    /// Sets the wait line's timer to the moment when its oldest request will have waited for the `ageing` time, if that request
-    /// then moves to the front. The line must have no pending check.
+    /// Sets the wait line's timer to the moment when its oldest request will have waited for the `ageing`
+    /// time, if that request then moves to the front. The line must have no pending check.
     fn set_ageing_timer(&mut self, line: &WaitLine) {
         let Some(state) = self.lines.get(line) else { return };
         let Some(oldest_arrived_at) = state.queue.next_arrival_to_age(self.aged_cutoff) else { return };
-        // Requests that arrived by `aged_cutoff` have waited for the `ageing` time. The cutoff moves with the clock.
+        // Requests that arrived by `aged_cutoff` have waited for the `ageing` time. The cutoff moves with the
+        // clock.
         let ages_in =
             Nanos(u64::try_from(oldest_arrived_at.0.saturating_sub(self.aged_cutoff.0)).unwrap_or(0));
         let ages_at = self.now.stamp.after(ages_in).cluster;
@@ -125,8 +129,10 @@ impl Lines {
 
     /// Schedules checks of the other wait lines that a change in `line` may unblock:
     ///
-    /// * If `line` belongs to one key: the line of the requests that accept any key, because they could use that key.
-    /// * The lines in which individual budgets wait for the same limit, because their requests may have let `line` go first.
+    /// * If `line` belongs to one key: the line of the requests that accept any key, because they could use
+    ///   that key.
+    /// * The lines in which individual budgets wait for the same limit, because their requests may have let
+    ///   `line` go first.
     pub(super) fn schedule_related(&mut self, line: &WaitLine) {
         if matches!(line, WaitLine::Limit { budget: None, .. }) {
             self.schedule_budget_lines(line);
@@ -136,7 +142,8 @@ impl Lines {
         }
     }
 
-    /// Schedules checks of the lines in which individual budgets wait for the obstacle of `line`. They sort directly after `line`.
+    /// Schedules checks of the lines in which individual budgets wait for the obstacle of `line`. They sort
+    /// directly after `line`.
     fn schedule_budget_lines(&mut self, line: &WaitLine) {
         let following = self.lines.range((Excluded(line), Unbounded)).map(|(other, _)| other);
         let budget_lines: Vec<_> =
@@ -146,8 +153,8 @@ impl Lines {
         }
     }
 
-    /// Schedules a check of whether the wait line's next request can be granted, ordered by that request's priority and arrival.
-    /// Cancels the check if the line is empty.
+    /// Schedules a check of whether the wait line's next request can be granted, ordered by that request's
+    /// priority and arrival. Cancels the check if the line is empty.
     pub fn schedule_check(&mut self, line: &WaitLine) {
         let next_check = match self.next(line) {
             Some(next) => NextCheck::Pending(next.urgency()),

@@ -1,4 +1,5 @@
-//! Random resources and sequences of events. Names are few and limits are small, so that most requests contend.
+//! Random resources and sequences of events. Names are few and limits are small, so that most requests
+//! contend.
 
 use proptest::{collection::vec, option, prelude::*, sample::select};
 use tollgate_limiter::*;
@@ -24,10 +25,11 @@ pub(super) enum Event {
     Advance(Nanos),
     /// Time passes until the queue's next wake-up.
     SleepUntilWake,
-    /// Simulates a busy leader: advances the clock by this duration twice without a log entry. After each step, the queue
-    /// backdates the grants that became due.
+    /// Simulates a busy leader: advances the clock by this duration twice without a log entry. After each
+    /// step, the queue backdates the grants that became due.
     BusyLeader(Nanos),
-    /// Simulates a Raft proposal in flight, so that the queue must not grant for this resource until the next event.
+    /// Simulates a Raft proposal in flight, so that the queue must not grant for this resource until the next
+    /// event.
     ProposalInFlight(ResourceName),
     /// An operator pauses or resumes a resource, or changes the state of a key.
     Operator(Command),
@@ -130,8 +132,8 @@ pub(super) fn single_limit_resource() -> impl Strategy<Value = Resource> + Clone
     })
 }
 
-/// Returns budgets that reserve a third of the first limit for the consumer `sync`, and cap all other consumers at two thirds.
-/// Returns no budgets if the limit cannot be divided like this.
+/// Returns budgets that reserve a third of the first limit for the consumer `sync`, and cap all other
+/// consumers at two thirds. Returns no budgets if the limit cannot be divided like this.
 pub(super) fn reserve_third_for_sync(limit: &LimitSpec) -> Vec<Budget> {
     let LimitSpec { kind, scope, .. } = limit;
     let is_shared = matches!(scope, Scope::Resource | Scope::Key);

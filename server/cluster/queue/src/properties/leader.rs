@@ -13,7 +13,8 @@ use crate::{QueueTime, Turn, Waiter, WaiterId, WaitingQueue};
 /// The sequence number of a request.
 pub(super) type CallerId = u64;
 
-/// Maximum number of consecutive runs of the queue. A test that needs more is assumed to be in an endless loop.
+/// Maximum number of consecutive runs of the queue. A test that needs more is assumed to be in an endless
+/// loop.
 const ROUNDS_MAX: usize = 1_000;
 
 const GRANTS_PER_RUN: usize = 100;
@@ -21,7 +22,8 @@ const GRANTS_PER_RUN: usize = 100;
 /// How many counters of each limit, and how many held slots, a usage query lists.
 const LISTED_MAX: usize = 100;
 
-/// A simulated leader for the property tests. It applies the queue's choices directly to the limiter, without Raft.
+/// A simulated leader for the property tests. It applies the queue's choices directly to the limiter, without
+/// Raft.
 pub(super) struct SimulatedLeader {
     limiter: Limiter,
     queue: WaitingQueue<CallerId>,
@@ -30,9 +32,11 @@ pub(super) struct SimulatedLeader {
     waiting: BTreeMap<CallerId, WaitingRequest>,
     /// The unreleased permits, oldest first.
     permits: Vec<HeldPermit>,
-    /// The resource that has a simulated Raft proposal in flight. The queue must not grant for it until the next event.
+    /// The resource that has a simulated Raft proposal in flight. The queue must not grant for it until the
+    /// next event.
     proposal_in_flight: Option<ResourceName>,
-    /// The reference model that predicts the order of grants. If it is set, events are reduced to those that it supports.
+    /// The reference model that predicts the order of grants. If it is set, events are reduced to those that
+    /// it supports.
     model: Option<Model>,
     resources: Vec<ResourceName>,
 }
@@ -67,8 +71,8 @@ impl SimulatedLeader {
         leader
     }
 
-    /// Enables comparing the first resource's grants with the reference model. Events that the model does not support are then
-    /// ignored.
+    /// Enables comparing the first resource's grants with the reference model. Events that the model does not
+    /// support are then ignored.
     pub fn with_model(mut self) -> SimulatedLeader {
         let stored = self.limiter.resource(self.now.stamp, &self.resources[0]).unwrap();
         self.model = Some(Model::new(&stored.resource));
@@ -152,13 +156,13 @@ impl SimulatedLeader {
         self.queue.on_resource_changed(&resource);
     }
 
-    /// Releases a permit, counting `nth_newest` back from the newest. If the request had a coalesce key, the release includes a
-    /// result for other requests to share, unless `nth_newest` is a multiple of 3. This covers releases with and without a
-    /// result.
+    /// Releases a permit, counting `nth_newest` back from the newest. If the request had a coalesce key, the
+    /// release includes a result for other requests to share, unless `nth_newest` is a multiple of 3. This
+    /// covers releases with and without a result.
     fn release(&mut self, nth_newest: usize, cost: Option<u64>, outcome: CallOutcome) {
         let Some(HeldPermit { id: permit, is_coalesced }) = self.take_permit(nth_newest) else { return };
-        // Always report success when comparing with the model, because other outcomes can refund capacity, which it does not
-        // support.
+        // Always report success when comparing with the model, because other outcomes can refund capacity,
+        // which it does not support.
         let outcome = if self.model.is_some() { CallOutcome::Ok } else { outcome };
         let mut release = Release { cost, ..Release::with_outcome(permit, outcome) };
         if is_coalesced && !nth_newest.is_multiple_of(3) {
@@ -192,7 +196,8 @@ impl SimulatedLeader {
         }
     }
 
-    /// Checks that no request waits although it could be granted or get a shared result, and that there is no deadlock.
+    /// Checks that no request waits although it could be granted or get a shared result, and that there is no
+    /// deadlock.
     pub fn check_invariants(&mut self) {
         self.queue.check();
         let has_proposal_in_flight =
@@ -213,8 +218,9 @@ impl SimulatedLeader {
         );
     }
 
-    /// Asserts that the first request of each flow is denied by the limiter, is behind a request with precedence, or will be
-    /// checked soon. If every request is behind another request, the queue is deadlocked.
+    /// Asserts that the first request of each flow is denied by the limiter, is behind a request with
+    /// precedence, or will be checked soon. If every request is behind another request, the queue is
+    /// deadlocked.
     fn assert_waiters_are_blocked(&self, resource: &ResourceName) {
         let Some(resource_queue) = self.queue.resource_queues.get(resource) else { return };
         let mut can_progress = false;
@@ -227,7 +233,8 @@ impl SimulatedLeader {
                 Err(rejection) => {
                     assert!(!is_next, "{line:?}: a failing request still waits: {rejection}")
                 }
-                // The limiter denies the request, so it waits for capacity and not for another request. That is no deadlock.
+                // The limiter denies the request, so it waits for capacity and not for another request. That
+                // is no deadlock.
                 Ok(Err(_)) => can_progress = true,
                 // The limiter would grant the request, so the queue must have a reason to delay it.
                 Ok(Ok(needed_capacity)) => {
@@ -276,7 +283,8 @@ impl SimulatedLeader {
         }
     }
 
-    /// Grants a request directly if no other request waits and the limits allow it. Otherwise adds it to the queue.
+    /// Grants a request directly if no other request waits and the limits allow it. Otherwise adds it to the
+    /// queue.
     fn acquire(&mut self, mut acquire: Acquire, waited_for: Nanos, max_wait: Nanos) {
         if self.model.is_some() {
             acquire.resource = self.resources[0].clone();
@@ -333,8 +341,8 @@ impl SimulatedLeader {
         self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
     }
 
-    /// Runs the queue until it has nothing more to do at the current time. Compares each run with the model, if the model is
-    /// enabled.
+    /// Runs the queue until it has nothing more to do at the current time. Compares each run with the model,
+    /// if the model is enabled.
     fn run_queue(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let mut not_granted = BTreeSet::new();
@@ -356,8 +364,8 @@ impl SimulatedLeader {
         panic!("the queue never becomes idle: {:?}", self.queue);
     }
 
-    /// Runs the queue once and applies its grants. Returns the granted requests, and adds the denied or failed requests to
-    /// `not_granted`.
+    /// Runs the queue once and applies its grants. Returns the granted requests, and adds the denied or
+    /// failed requests to `not_granted`.
     fn run_queue_once(&mut self, not_granted: &mut BTreeSet<CallerId>) -> Vec<CallerId> {
         let SimulatedLeader { limiter, queue, now, proposal_in_flight, .. } = self;
         let may_propose = |resource: &ResourceName| proposal_in_flight.as_ref() != Some(resource);
@@ -374,7 +382,8 @@ impl SimulatedLeader {
                     let answer = self.apply(Command::AcquireFrom { acquire: waiter.acquire, alternative });
                     let is_granted = matches!(answer, Ok(CommandOutcome::Granted(_)));
                     let is_shared = is_coalesced && matches!(answer, Ok(CommandOutcome::Shared(_)));
-                    // A request with an id may fail, because a different request may have used that id meanwhile.
+                    // A request with an id may fail, because a different request may have used that id
+                    // meanwhile.
                     assert!(is_granted || is_shared || has_id, "proposed but not granted: {answer:?}");
                     self.record_permit(&answer, is_coalesced);
                 }
@@ -389,8 +398,8 @@ impl SimulatedLeader {
         granted
     }
 
-    /// Advances the clock by `step` twice without a log entry, then applies the grants that the queue has backdated. In the
-    /// second step, the grants of the first step are still in flight.
+    /// Advances the clock by `step` twice without a log entry, then applies the grants that the queue has
+    /// backdated. In the second step, the grants of the first step are still in flight.
     fn simulate_busy_leader(&mut self, step: Nanos) {
         let mut proposals = Vec::new();
         for _ in 0..2 {

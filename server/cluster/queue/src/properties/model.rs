@@ -1,8 +1,10 @@
-//! A reference model of the queue for one limit. It keeps the requests in a plain list, and searches the whole list each time.
+//! A reference model of the queue for one limit. It keeps the requests in a plain list, and searches the
+//! whole list each time.
 //!
-//! The property tests compare the real queue's grants with this model. Requests are served by priority, then by fair queueing,
-//! then by arrival. In fair queueing, each consumer has a tag, which grows by cost divided by weight with each grant, and the
-//! smallest tag goes first. A request has aged once it has waited for `ageing`. The oldest aged request gets every fourth permit.
+//! The property tests compare the real queue's grants with this model. Requests are served by priority, then
+//! by fair queueing, then by arrival. In fair queueing, each consumer has a tag, which grows by cost divided
+//! by weight with each grant, and the smallest tag goes first. A request has aged once it has waited for
+//! `ageing`. The oldest aged request gets every fourth permit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +79,8 @@ impl Model {
 
     pub fn leave(&mut self, caller: CallerId) {
         self.requests.retain(|request| request.caller != caller);
-        // Forget the fairness state, because the real queue drops a resource's state when its last request leaves.
+        // Forget the fairness state, because the real queue drops a resource's state when its last request
+        // leaves.
         if self.requests.is_empty() {
             self.tags.clear();
             self.virtual_times.clear();
@@ -85,7 +88,8 @@ impl Model {
         }
     }
 
-    /// Removes the requests that can be granted now, and returns them in order. The grants are applied to a copy of the limiter.
+    /// Removes the requests that can be granted now, and returns them in order. The grants are applied to a
+    /// copy of the limiter.
     pub fn take_turns(&mut self, limiter: &Limiter, now: QueueTime) -> Vec<CallerId> {
         let mut limiter = limiter.clone();
         let mut granted = Vec::new();
@@ -117,8 +121,8 @@ impl Model {
         }
     }
 
-    /// Asserts that the real queue's next wake-up, `wake`, is no later than the time at which the limit has room for the next
-    /// request.
+    /// Asserts that the real queue's next wake-up, `wake`, is no later than the time at which the limit has
+    /// room for the next request.
     pub fn assert_wakes_in_time(&self, limiter: &Limiter, now: QueueTime, wake: Option<Nanos>) {
         let Some(next) = self.front_of_line(now) else { return };
         if let Some(Ok(CommandOutcome::Denied(denial))) = limiter.refusal(now.stamp, &next.acquire) {
@@ -136,15 +140,17 @@ impl Model {
         in_line().min_by_key(|request| self.rank(request)).cloned()
     }
 
-    /// The smallest rank is served first. A consumer's requests share one tag, so they are served in order of arrival.
+    /// The smallest rank is served first. A consumer's requests share one tag, so they are served in order of
+    /// arrival.
     fn rank(&self, request: &Request) -> (std::cmp::Reverse<Priority>, u128, Arrival) {
         (std::cmp::Reverse(request.acquire.priority), self.tag(request), request.arrival)
     }
 
-    /// Whether the new request `newcomer` must join the line without a check against the limit. `next` is at the front of the
-    /// line.
+    /// Whether the new request `newcomer` must join the line without a check against the limit. `next` is at
+    /// the front of the line.
     fn queues_behind(&self, newcomer: &Request, next: &Request, now: QueueTime) -> bool {
-        // A request always joins the waiting requests of its own consumer, and is checked once it is the first of them.
+        // A request always joins the waiting requests of its own consumer, and is checked once it is the
+        // first of them.
         if self.requests.iter().any(|request| request.is_in_line && has_same_fairness_key(request, newcomer))
         {
             return true;
@@ -165,7 +171,8 @@ impl Model {
         }
     }
 
-    /// The fair-queueing tag of the request's consumer. A consumer that is not waiting yet gets no credit for having been idle.
+    /// The fair-queueing tag of the request's consumer. A consumer that is not waiting yet gets no credit for
+    /// having been idle.
     fn tag(&self, request: &Request) -> u128 {
         let stored_tag = self.tags.get(&fairness_key(request)).copied().unwrap_or(0);
         if self.requests.iter().any(|other| other.is_in_line && has_same_fairness_key(other, request)) {

@@ -1,8 +1,8 @@
 //! Regression tests: sequences of events in which a request waited that could have been granted.
 //!
-//! Each test's comment describes the bug that it guards against. A request
-//! *yields* if it fits the limit, but must let another request go first. A *backdated* grant, which `catch_up` makes, uses
-//! capacity that became available between two log entries.
+//! Each test's comment describes the bug that it guards against. A request *yields* if it fits the limit, but
+//! must let another request go first. A *backdated* grant, which `catch_up` makes, uses capacity that became
+//! available between two log entries.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,7 +20,8 @@ fn label(text: &str) -> Label {
     Label::new(text).unwrap()
 }
 
-/// Builds a permit request. By default it is for the resource `acme`, costs 1, has medium priority and accepts any API key.
+/// Builds a permit request. By default it is for the resource `acme`, costs 1, has medium priority and
+/// accepts any API key.
 struct RequestBuilder(Acquire);
 
 fn request_from(consumer: &str) -> RequestBuilder {
@@ -77,8 +78,8 @@ fn run_and_check_invariants(resources: Vec<Resource>, events: &[Event]) {
     leader.drain_and_assert_empty();
 }
 
-/// A new request yielded in the shared line, and moved to the line of its own budget. There it no longer counted as new, so it had
-/// precedence after all, but the queue did not check it again.
+/// A new request yielded in the shared line, and moved to the line of its own budget. There it no longer
+/// counted as new, so it had precedence after all, but the queue did not check it again.
 #[test]
 fn a_request_keeps_its_queue_position_when_it_starts_waiting_for_its_budget() {
     let window = FixedWindow::new(4, Nanos::from_secs(5), Anchor::Epoch);
@@ -100,8 +101,8 @@ fn a_request_keeps_its_queue_position_when_it_starts_waiting_for_its_budget() {
     run_and_check_invariants(vec![acme], &events);
 }
 
-/// A request yielded to another request's reserved place. It then became the first in that line, which ended the reservation, but
-/// the queue did not check it again.
+/// A request yielded to another request's reserved place. It then became the first in that line, which ended
+/// the reservation, but the queue did not check it again.
 #[test]
 fn a_request_is_checked_again_when_the_reservation_that_blocked_it_ends() {
     let bucket = TokenBucket::new(5, 1, Nanos::from_secs(1));
@@ -127,8 +128,8 @@ fn a_request_is_checked_again_when_the_reservation_that_blocked_it_ends() {
     run_and_check_invariants(vec![acme], &events);
 }
 
-/// A request yielded while grants were being backdated. The time until its reserve had room was counted from now, instead of from
-/// the backdated time.
+/// A request yielded while grants were being backdated. The time until its reserve had room was counted from
+/// now, instead of from the backdated time.
 #[test]
 fn reserved_capacity_that_refills_between_log_entries_is_granted_without_delay() {
     let bucket = |capacity, refill_amount| -> LimitSpec {
@@ -150,8 +151,8 @@ fn reserved_capacity_that_refills_between_log_entries_is_granted_without_delay()
     run_and_check_invariants(vec![acme], &events);
 }
 
-/// The last waiting request was scheduled for a check, because the vendor call whose result it could share had ended. The request
-/// left the queue before that check, and its resource then stayed scheduled forever.
+/// The last waiting request was scheduled for a check, because the vendor call whose result it could share
+/// had ended. The request left the queue before that check, and its resource then stayed scheduled forever.
 #[test]
 fn the_queue_schedules_no_wakeup_after_the_last_waiting_request_leaves() {
     let pool = Concurrency { lease_max: Nanos::from_secs(100), ..Concurrency::new(1, Nanos::from_secs(2)) };
@@ -171,7 +172,8 @@ fn the_queue_schedules_no_wakeup_after_the_last_waiting_request_leaves() {
     run_and_check_invariants(resources.to_vec(), &events);
 }
 
-/// `catch_up` and `take_turns` each resume where their own last run stopped. Otherwise the same resources would always be first.
+/// `catch_up` and `take_turns` each resume where their own last run stopped. Otherwise the same resources
+/// would always be first.
 #[test]
 fn busy_resources_are_served_round_robin() {
     let second = Nanos::from_secs(1);
@@ -232,7 +234,8 @@ fn busy_resources_are_served_round_robin() {
         )));
     }
 
-    // Only the two leaky buckets need backdated grants. Each run may grant only 5 requests, yet every resource must be served.
+    // Only the two leaky buckets need backdated grants. Each run may grant only 5 requests, yet every
+    // resource must be served.
     assert_eq!(caught_up.into_iter().collect::<Vec<_>>(), ["leaky/a", "leaky/b"]);
     assert_eq!(served.into_iter().collect::<Vec<_>>(), names);
 }

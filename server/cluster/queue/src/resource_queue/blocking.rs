@@ -1,11 +1,13 @@
 //! Moves a request that cannot be granted yet into a wait line, and decides when it is checked again.
 //!
-//! There are two reasons to wait. Suppose a request costs 2. If its limit has only 1 left, the limiter denies it, and `block`
-//! puts it into that limit's line. If the limit has 3 left but a more urgent request waits for 5, `wait_behind` puts it behind
-//! that request. The similar requests that follow it (its flow) move with it.
+//! There are two reasons to wait. Suppose a request costs 2. If its limit has only 1 left, the limiter denies
+//! it, and `block` puts it into that limit's line. If the limit has 3 left but a more urgent request waits
+//! for 5, `wait_behind` puts it behind that request. The similar requests that follow it (its flow) move with
+//! it.
 //!
-//! A request that needs two limits may *reserve places* in both lines, which normally hold back only lower priorities. Only one
-//! request of a resource has such a *reservation*. It is unrelated to a budget's reserve.
+//! A request that needs two limits may *reserve places* in both lines, which normally hold back only lower
+//! priorities. Only one request of a resource has such a *reservation*. It is unrelated to a budget's
+//! reserve.
 
 use tollgate_limiter::{Nanos, Obstacle, Passage, Priority, WaitLine};
 
@@ -14,18 +16,21 @@ use crate::{flow::FlowId, line::NextWaiter};
 
 /// How long a limit may stay idle for a request that a second limit blocks.
 ///
-/// Suppose a request reaches the front of the queue for limit A, but limit B has no room. It keeps its place at both limits if B
-/// has room within this time, or within the time that the request has already waited for A. So two limits that block a request
-/// alternately cannot starve it, and no limit stays idle much longer than the request has waited for it.
+/// Suppose a request reaches the front of the queue for limit A, but limit B has no room. It keeps its place
+/// at both limits if B has room within this time, or within the time that the request has already waited for
+/// A. So two limits that block a request alternately cannot starve it, and no limit stays idle much longer
+/// than the request has waited for it.
 const RESERVE_PLACES_WITHIN: Nanos = Nanos::from_secs(1);
 
-/// The polling interval for a request that waits behind others and can become grantable through the passing of time alone. This
-/// applies if the request accepts any API key, because the best key changes as limits refill. It also applies while calls are slowed
-/// down after a vendor's refusal, because that slowdown expires.
+/// The polling interval for a request that waits behind others and can become grantable through the passing
+/// of time alone. This applies if the request accepts any API key, because the best key changes as limits
+/// refill. It also applies while calls are slowed down after a vendor's refusal, because that slowdown
+/// expires.
 pub(super) const RECHECK_AFTER: Nanos = Nanos::from_millis(100);
 
 impl ResourceQueue {
-    /// Moves a request that the limiter denied into the wait line of the limit or other obstacle that blocks it.
+    /// Moves a request that the limiter denied into the wait line of the limit or other obstacle that blocks
+    /// it.
     pub fn block(&mut self, candidate: &Candidate, obstacle: Obstacle) {
         // Whether the request has been first in one limit's line before, while a second limit had no room.
         let lost_turn = self.flows.get(&candidate.flow).is_some_and(|flow| flow.lost_turn);
@@ -33,8 +38,8 @@ impl ResourceQueue {
 
         let Obstacle { line, frees_in } = obstacle;
         self.move_to_line(candidate, &line, frees_in);
-        // The request has already missed a permit because of a second limit, so let its reserved places block equal priorities
-        // too.
+        // The request has already missed a permit because of a second limit, so let its reserved places block
+        // equal priorities too.
         if lost_turn {
             self.lines.strengthen_reservation(candidate.flow, &line);
         }
@@ -48,7 +53,8 @@ impl ResourceQueue {
         }
     }
 
-    /// Lets a request keep its place in its current line if `obstacle` blocks it only briefly. Otherwise cancels its reservation.
+    /// Lets a request keep its place in its current line if `obstacle` blocks it only briefly. Otherwise
+    /// cancels its reservation.
     fn update_reservation(&mut self, candidate: &Candidate, obstacle: &Obstacle, lost_turn: bool) {
         let clears_soon = obstacle.frees_in.is_some_and(|span| span <= self.idle_time_max(candidate.flow));
         // A request that waits for another call may share its result, and then needs no capacity at all.
@@ -71,15 +77,17 @@ impl ResourceQueue {
         RESERVE_PLACES_WITHIN.max(now.saturating_sub(in_line_since))
     }
 
-    /// Among the wait lines of the limits that the request needs, finds the first in which another request must be served before
-    /// it. Each `Passage` is an amount of capacity that the request needs, with the line that waits for that capacity.
+    /// Among the wait lines of the limits that the request needs, finds the first in which another request
+    /// must be served before it. Each `Passage` is an amount of capacity that the request needs, with the
+    /// line that waits for that capacity.
     pub fn find_line_with_request_ahead<'a>(
         &self,
         candidate: &Candidate,
         passages: &'a [Passage],
     ) -> Option<&'a WaitLine> {
         for Passage { line, .. } in passages {
-            // `contender` ranks the request in this line. An aged request has waited long enough to overtake higher priorities.
+            // `contender` ranks the request in this line. An aged request has waited long enough to overtake
+            // higher priorities.
             let contender = candidate.as_contender_in(line, passages);
             if self.lines.has_request_ahead_of(line, contender, candidate.is_aged) {
                 return Some(line);
@@ -88,10 +96,11 @@ impl ResourceQueue {
         None
     }
 
-    /// Makes a request that fits its limits wait, because other requests in the wait line `line` must be served first.
+    /// Makes a request that fits its limits wait, because other requests in the wait line `line` must be
+    /// served first.
     ///
-    /// `passages` lists the capacity that the request needs. `backdated_by` is the age of that list, which is zero unless grants
-    /// are being backdated.
+    /// `passages` lists the capacity that the request needs. `backdated_by` is the age of that list, which is
+    /// zero unless grants are being backdated.
     pub fn wait_behind(
         &mut self,
         candidate: &Candidate,
@@ -115,7 +124,8 @@ impl ResourceQueue {
         self.wait_despite_room(candidate, &awaited.line, Some(check_in), passages, backdated_by);
     }
 
-    /// Whether only turns keep a request from its permit: its own turn, and those of the requests ahead of it.
+    /// Whether only turns keep a request from its permit: its own turn, and those of the requests ahead of
+    /// it.
     pub fn waits_only_for_turns(&self, candidate: &Candidate, passages: &[Passage]) -> bool {
         let takes_turns = |next: NextWaiter| next.priority == Priority::Low && !next.is_aged;
         let mut other_passages = passages.to_vec();
@@ -152,8 +162,8 @@ impl ResourceQueue {
         }
     }
 
-    /// Puts the request's flow into `line`, and schedules the line's next check. `frees_in` is the time until the request should
-    /// be checked again, if that is known.
+    /// Puts the request's flow into `line`, and schedules the line's next check. `frees_in` is the time until
+    /// the request should be checked again, if that is known.
     fn move_to_line(&mut self, candidate: &Candidate, line: &WaitLine, frees_in: Option<Nanos>) {
         let Some(flow) = self.flows.get_mut(&candidate.flow) else { return };
         let were_equals_blocked = self.lines.reservation_blocks_equal_priority();
@@ -171,8 +181,8 @@ impl ResourceQueue {
             self.lines.schedule_check_unless_blocked(line);
             return;
         };
-        // The request's last check is outdated if it now goes first because of its age, or if its move has weakened a reservation
-        // that may have held it back.
+        // The request's last check is outdated if it now goes first because of its age, or if its move has
+        // weakened a reservation that may have held it back.
         let has_gained_precedence = next.is_aged && !candidate.is_aged;
         let was_reservation_weakened = were_equals_blocked && !self.lines.reservation_blocks_equal_priority();
         if has_gained_precedence || was_reservation_weakened {
@@ -187,11 +197,12 @@ fn sooner_of(optional: Option<Nanos>, other: Nanos) -> Nanos {
     optional.map_or(other, |span| span.min(other))
 }
 
-/// Redirects a request from a limit's wait line for all consumers to the line of its own budget, if that budget reserves a share
-/// of the limit. Returns the budget's line, and the time until the reserved share has room for the request.
+/// Redirects a request from a limit's wait line for all consumers to the line of its own budget, if that
+/// budget reserves a share of the limit. Returns the budget's line, and the time until the reserved share has
+/// room for the request.
 ///
-/// In the line for all consumers, the request would miss the capacity that is reserved for it. It loses nothing by moving: for
-/// the unreserved capacity, it keeps the position that it would have had in that line.
+/// In the line for all consumers, the request would miss the capacity that is reserved for it. It loses
+/// nothing by moving: for the unreserved capacity, it keeps the position that it would have had in that line.
 fn budget_line_for<'a>(line: &WaitLine, passages: &'a [Passage]) -> Option<(&'a WaitLine, Nanos)> {
     let blocked = passages.iter().find(|passage| passage.line == *line)?;
     let WaitLine::Limit { limit, scope_value, budget: None } = line else { return None };

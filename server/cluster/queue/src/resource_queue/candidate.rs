@@ -22,17 +22,17 @@ pub(crate) struct Candidate {
     pub arrival: Arrival,
     /// The properties that the flow's requests share, such as priority and consumer. This is not an API key.
     pub key: Arc<FlowKey>,
-    /// The wait line that holds the request, which names the limit or other obstacle that blocks it. `None` if it is not in any
-    /// line yet.
+    /// The wait line that holds the request, which names the limit or other obstacle that blocks it. `None`
+    /// if it is not in any line yet.
     pub(super) current_line: Option<WaitLine>,
-    /// Whether the request was chosen because it has waited for the resource's `ageing` time, which lets it go ahead of higher
-    /// priorities.
+    /// Whether the request was chosen because it has waited for the resource's `ageing` time, which lets it
+    /// go ahead of higher priorities.
     pub(super) is_aged: bool,
 }
 
 impl Candidate {
-    /// Returns the data needed to rank this request. If its consumer is new to a line, `seniority` decides where it starts: only
-    /// a request that has already waited may start ahead of all waiting consumers.
+    /// Returns the data needed to rank this request. If its consumer is new to a line, `seniority` decides
+    /// where it starts: only a request that has already waited may start ahead of all waiting consumers.
     pub(super) fn as_contender(&self) -> Contender<'_> {
         Contender {
             flow: self.flow,
@@ -42,8 +42,9 @@ impl Candidate {
         }
     }
 
-    /// Returns the data needed to rank this request against the requests that wait in `line`. If `line` belongs to one key but
-    /// the request accepts any key, the request has never waited there, so it is ranked as a new arrival.
+    /// Returns the data needed to rank this request against the requests that wait in `line`. If `line`
+    /// belongs to one key but the request accepts any key, the request has never waited there, so it is
+    /// ranked as a new arrival.
     pub(super) fn as_contender_in(&self, line: &WaitLine, passages: &[Passage]) -> Contender<'_> {
         let mut contender = self.as_contender();
         if self.current_line.is_some() && self.any_key_line_for(line, passages).is_some() {
@@ -52,8 +53,9 @@ impl Candidate {
         contender
     }
 
-    /// If `line` is the wait line of a specific key but the request accepts any key, returns the corresponding line for any key.
-    /// The request waits there instead, because the key that it would get can change with time.
+    /// If `line` is the wait line of a specific key but the request accepts any key, returns the
+    /// corresponding line for any key. The request waits there instead, because the key that it would get can
+    /// change with time.
     pub(super) fn any_key_line_for<'a>(
         &self,
         line: &WaitLine,
@@ -78,9 +80,9 @@ impl Candidate {
 
     /// Whether the request may reserve a place in the wait lines of several limits at once.
     ///
-    /// Such places normally hold back only lower priorities, so they are useless to a low-priority request. It gets them only if
-    /// they would do more: after it has waited for the `ageing` time, or has missed a permit because of a second limit
-    /// (`lost_turn`).
+    /// Such places normally hold back only lower priorities, so they are useless to a low-priority request.
+    /// It gets them only if they would do more: after it has waited for the `ageing` time, or has missed a
+    /// permit because of a second limit (`lost_turn`).
     pub(super) fn may_reserve_places(&self, lost_turn: bool) -> bool {
         !seeded_bug!("one-place-at-a-time")
             && (self.is_aged || lost_turn || self.key.priority > Priority::Low)

@@ -1,5 +1,6 @@
-//! Finds the waiting requests that can share one vendor call, because they have the same coalesce key. When that call ends, all
-//! of them are checked again, so that no request waits for a limit when it could have the call's result.
+//! Finds the waiting requests that can share one vendor call, because they have the same coalesce key. When
+//! that call ends, all of them are checked again, so that no request waits for a limit when it could have the
+//! call's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,8 @@ use tollgate_limiter::CoalesceKey;
 
 use crate::flow::{FlowId, FlowKey};
 
-/// An index of the groups of waiting requests (flows) by coalesce key, the name under which requests share one vendor call.
+/// An index of the groups of waiting requests (flows) by coalesce key, the name under which requests share
+/// one vendor call.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FlowsByCoalesceKey(BTreeMap<CoalesceKey, BTreeSet<FlowId>>);
 

@@ -46,8 +46,8 @@ impl ResourceQueue {
         })
     }
 
-    /// Whether the queue polls this request at short intervals. It does so for a request that can become grantable through the
-    /// passing of time alone, because it accepts any key or is throttled.
+    /// Whether the queue polls this request at short intervals. It does so for a request that can become
+    /// grantable through the passing of time alone, because it accepts any key or is throttled.
     pub fn is_checked_soon(&self, candidate: &Candidate) -> bool {
         let line = self.line_of(candidate.flow);
         let due = self.next_check_in(candidate.flow);

@@ -1,8 +1,8 @@
-//! Backdates grants that became due between two log entries, so that a token bucket does not lose the capacity that it would have
-//! refilled in that time.
+//! Backdates grants that became due between two log entries, so that a token bucket does not lose the
+//! capacity that it would have refilled in that time.
 //!
-//! For example, a bucket that holds 1 permit and refills every millisecond allows 5 permits in 5 ms. If the leader writes a log
-//! entry only every 5 ms, granting as of the current time would yield just 1 permit.
+//! For example, a bucket that holds 1 permit and refills every millisecond allows 5 permits in 5 ms. If the
+//! leader writes a log entry only every 5 ms, granting as of the current time would yield just 1 permit.
 
 use tollgate_limiter::{ClusterTime, Limiter, ResourceName};
 
@@ -10,12 +10,13 @@ use super::round::TurnRound;
 use crate::{QueueTime, Turn, WaitingQueue};
 
 impl<C> WaitingQueue<C> {
-    /// Returns backdated grants for requests that could have been granted between `since` and `now`, sorted by time. Only
-    /// resources whose bucket limits would otherwise [lose capacity](Limiter::loses_rate) are considered.
+    /// Returns backdated grants for requests that could have been granted between `since` and `now`, sorted
+    /// by time. Only resources whose bucket limits would otherwise [lose capacity](Limiter::loses_rate) are
+    /// considered.
     ///
-    /// `copy_with_proposals` must return a copy of a resource with its proposals in flight applied, or `None` if that state is
-    /// unknown. Call this before [`take_turns`](Self::take_turns), which grants as of now and so can use only the capacity that
-    /// the bucket has stored.
+    /// `copy_with_proposals` must return a copy of a resource with its proposals in flight applied, or `None`
+    /// if that state is unknown. Call this before [`take_turns`](Self::take_turns), which grants as of now
+    /// and so can use only the capacity that the bucket has stored.
     pub fn catch_up(
         &mut self,
         limiter: &Limiter,
@@ -35,7 +36,8 @@ impl<C> WaitingQueue<C> {
             let Some(dry_run) = copy_with_proposals(&resource) else { continue };
             let is_done = self.serve(&resource, Some(dry_run), &mut round);
             if !is_done {
-                // The round has reached its maximum of checks or proposals. The next run starts after this resource.
+                // The round has reached its maximum of checks or proposals. The next run starts after this
+                // resource.
                 self.last_caught_up = Some(resource);
                 break;
             }

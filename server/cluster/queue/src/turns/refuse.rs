@@ -1,6 +1,8 @@
-//! Ends the wait of requests that get no permit, for example because they have timed out, and builds their responses.
+//! Ends the wait of requests that get no permit, for example because they have timed out, and builds their
+//! responses.
 //!
-//! A *round* is one pass over the queue. It collects the responses in `turns`, and may check only a bounded number of requests.
+//! A *round* is one pass over the queue. It collects the responses in `turns`, and may check only a bounded
+//! number of requests.
 
 use tollgate_limiter::{CommandOutcome, CommandResult, Denial, Limiter, Nanos, ResourceName, WaitLine};
 
@@ -14,7 +16,8 @@ const TIMEOUTS_MAX: usize = 1_024;
 const RETRY_AFTER_MIN: Nanos = Nanos::from_millis(1);
 
 impl<C> WaitingQueue<C> {
-    /// Answers the requests that may wait no longer, once each of their resources has had its last chance to grant them.
+    /// Answers the requests that may wait no longer, once each of their resources has had its last chance to
+    /// grant them.
     pub(super) fn answer_last_chances(
         &mut self,
         resource: &ResourceName,
@@ -70,8 +73,8 @@ impl<C> WaitingQueue<C> {
         self.end_without_permit(id, answer, round);
     }
 
-    /// The response for a waiter whose wait is over: the limiter's denial or error, or `OthersWait` if only other waiters block
-    /// it.
+    /// The response for a waiter whose wait is over: the limiter's denial or error, or `OthersWait` if only
+    /// other waiters block it.
     fn final_answer(&self, id: WaiterId, round: &TurnRound<C>) -> CommandResult {
         let Some(queued) = self.waiters.get(&id) else {
             return Ok(CommandOutcome::Denied(Denial::others_wait(None, RETRY_AFTER_MIN)));
@@ -113,8 +116,8 @@ impl<C> WaitingQueue<C> {
     }
 }
 
-/// Builds the denial for a request that only other waiters block. The client should retry when `line` is checked next, in
-/// `due_in`.
+/// Builds the denial for a request that only other waiters block. The client should retry when `line` is
+/// checked next, in `due_in`.
 fn others_wait(line: Option<&WaitLine>, due_in: Option<Nanos>) -> Denial {
     let limit = line.and_then(|line| match line {
         WaitLine::Limit { limit, .. } => Some(limit.clone()),

@@ -1,22 +1,23 @@
-//! One run of the queue: the outcomes that it has collected, the work that it may still do, and the time as of which it grants.
+//! One run of the queue: the outcomes that it has collected, the work that it may still do, and the time as
+//! of which it grants.
 //!
-//! That time is normally the present. `catch_up` starts it in the past instead, for example 5 ms ago. If a request was blocked
-//! then for 1 ms more, the round advances by 1 ms and the request is checked again.
+//! That time is normally the present. `catch_up` starts it in the past instead, for example 5 ms ago. If a
+//! request was blocked then for 1 ms more, the round advances by 1 ms and the request is checked again.
 
 use tollgate_limiter::{Denial, Limiter, Nanos, Obstacle};
 
 use crate::{QueueTime, Turn, queue::QueuedWaiter};
 
-/// The maximum number of waiting requests that one run of `take_turns` checks without granting them. The bound lets the leader's
-/// loop handle other events between runs.
+/// The maximum number of waiting requests that one run of `take_turns` checks without granting them. The
+/// bound lets the leader's loop handle other events between runs.
 const CHECKS_MAX: usize = 256;
 
 /// The state of one call of `take_turns` or `catch_up`.
 pub(super) struct TurnRound<'a, C> {
     pub limiter: &'a Limiter,
     pub now: QueueTime,
-    /// The time as of which requests are granted. Equal to `now`, except in `catch_up`, which backdates grants to when they
-    /// became due.
+    /// The time as of which requests are granted. Equal to `now`, except in `catch_up`, which backdates
+    /// grants to when they became due.
     pub grant_time: QueueTime,
     /// How many more requests the round may propose to the Raft log, which then grants them.
     proposals_left: usize,
@@ -47,7 +48,8 @@ impl<'a, C> TurnRound<'a, C> {
         }
     }
 
-    /// Chooses the next step for a request that `limiter` has denied as of `grant_time`. Counts the check unless the wait ends.
+    /// Chooses the next step for a request that `limiter` has denied as of `grant_time`. Counts the check
+    /// unless the wait ends.
     ///
     /// `limiter` is either `self.limiter` or the copy on which the queue tries out its grants.
     pub fn handle_denial(
@@ -67,7 +69,8 @@ impl<'a, C> TurnRound<'a, C> {
         }
         self.count_check();
 
-        // A backdated check may find an obstacle that has cleared since. Advance to the moment when it cleared.
+        // A backdated check may find an obstacle that has cleared since. Advance to the moment when it
+        // cleared.
         let Obstacle { line, frees_in } = limiter.obstacle(stamp, denial, acquire);
         let backdated_by = self.backdated_by();
         if let Some(frees_in) = frees_in

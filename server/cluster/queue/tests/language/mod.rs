@@ -1,5 +1,5 @@
-//! The commands of the golden scripts, which simulate a leader. Only `advance` and `jump` move the time. After every command, the
-//! requests that the queue chooses are granted, and the output lists them in order.
+//! The commands of the golden scripts, which simulate a leader. Only `advance` and `jump` move the time.
+//! After every command, the requests that the queue chooses are granted, and the output lists them in order.
 //!
 //! | command                                        | what it does                                               |
 //! |------------------------------------------------|------------------------------------------------------------|
@@ -105,7 +105,8 @@ impl Runner for ScriptRunner {
                 let only_wall = args.next_pos().is_some_and(|scale| scale == "wall");
                 self.jump(duration, only_wall);
                 args.reject_next()?;
-                // Skip the check of the queue unless its timer is due, because nothing notifies a real leader of a clock jump.
+                // Skip the check of the queue unless its timer is due, because nothing notifies a real leader
+                // of a clock jump.
                 if self.queue.next_wake().is_none_or(|wake| wake > self.now.monotonic) {
                     return Ok(String::new());
                 }
@@ -233,7 +234,8 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Handles a request as the leader does: grants it at once if there is room and no other request waits, or else queues it.
+    /// Handles a request as the leader does: grants it at once if there is room and no other request waits,
+    /// or else queues it.
     fn grant_or_enqueue(
         &mut self,
         waiter: Waiter<String>,
@@ -278,7 +280,8 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Lets time pass. Stops only at the wake-ups that the queue requests, so that a missing wake-up shows as a late grant.
+    /// Lets time pass. Stops only at the wake-ups that the queue requests, so that a missing wake-up shows as
+    /// a late grant.
     fn advance(&mut self, duration: Nanos, output: &mut Vec<String>) -> Result<(), Box<dyn Error>> {
         let end = self.now.monotonic + duration;
         while let Some(wake) = self.queue.next_wake().filter(|wake| *wake < end) {
@@ -297,7 +300,8 @@ impl ScriptRunner {
         self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
     }
 
-    /// Moves the wall time forward, and also the cluster time unless `only_wall` is set. The monotonic clock does not move.
+    /// Moves the wall time forward, and also the cluster time unless `only_wall` is set. The monotonic clock
+    /// does not move.
     fn jump(&mut self, duration: Nanos, only_wall: bool) {
         let cluster = self.now.stamp.cluster;
         self.now.stamp = self.now.stamp.after(duration);
@@ -308,8 +312,9 @@ impl ScriptRunner {
         self.queue.set_now(self.now);
     }
 
-    /// Grants the requests that the queue chooses (`Turn::Propose`), and reports the requests that leave the queue with a final
-    /// result, such as a timeout (`Turn::Refuse`). Adds one line of output for each request.
+    /// Grants the requests that the queue chooses (`Turn::Propose`), and reports the requests that leave the
+    /// queue with a final result, such as a timeout (`Turn::Refuse`). Adds one line of output for each
+    /// request.
     fn run_queue(&mut self, output: &mut Vec<String>) -> Result<(), Box<dyn Error>> {
         let ScriptRunner { limiter, queue, now, in_flight, .. } = self;
         let turns =

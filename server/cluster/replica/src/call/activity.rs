@@ -1,4 +1,5 @@
-//! State that only the leader knows, because it is not in the log: waiting requests, running proxies, and its free disk space.
+//! State that only the leader knows, because it is not in the log: waiting requests, running proxies, and its
+//! free disk space.
 //!
 //! An *upstream* is a vendor API that a proxy serves.
 
@@ -16,14 +17,16 @@ pub struct Activity {
     /// One summary for each resource that has waiting requests.
     #[n(1)]
     pub queues: Vec<QueueSummary>,
-    /// The latest report of each running proxy. A proxy that has stopped reporting is listed with the problem `GONE`.
+    /// The latest report of each running proxy. A proxy that has stopped reporting is listed with the problem
+    /// `GONE`.
     #[n(2)]
     pub proxies: Vec<ProxyReport>,
     /// The delays of each resource that has recent or waiting requests.
     #[cbor(n(3), default)]
     pub delays: BTreeMap<ResourceName, super::Delays>,
-    /// The last known problems of proxies that are no longer running. They are kept so that an alert does not end just because
-    /// its proxy has stopped. A problem is dropped when another proxy reports on the same upstream or store.
+    /// The last known problems of proxies that are no longer running. They are kept so that an alert does not
+    /// end just because its proxy has stopped. A problem is dropped when another proxy reports on the same
+    /// upstream or store.
     #[cbor(n(4), default)]
     pub unresolved: Vec<ProxyReport>,
 }
@@ -42,7 +45,8 @@ pub struct QueueSummary {
     pub oldest_wait: Nanos,
 }
 
-/// Problems of one resource that are not in the limiter's state: failed vendor calls, and the reports of its proxies.
+/// Problems of one resource that are not in the limiter's state: failed vendor calls, and the reports of its
+/// proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Troubles {
     /// The calls that failed in the last five minutes.
@@ -66,7 +70,8 @@ pub struct Troubles {
 }
 
 impl Troubles {
-    /// The troubles of the resource `name`. A template has no failures of its own: its `calls` are those of its instances.
+    /// The troubles of the resource `name`. A template has no failures of its own: its `calls` are those of
+    /// its instances.
     pub fn new(
         name: &ResourceName,
         calls: RecentCalls,
@@ -88,8 +93,8 @@ impl Troubles {
 /// The number of failed calls by cause: an HTTP status, or a word such as `timeout`.
 pub type FailedCalls = BTreeMap<String, u64>;
 
-/// Identifies a proxy. It includes the proxy's token, so that a proxy with another token cannot replace this proxy's report by
-/// claiming its address.
+/// Identifies a proxy. It includes the proxy's token, so that a proxy with another token cannot replace this
+/// proxy's report by claiming its address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct ProxyId {
     /// See [`ProxyReport::address`].
@@ -120,9 +125,9 @@ pub struct ProxyReport {
 impl ProxyReport {
     /// This report, reduced to the upstream that serves `name`. Returns `None` if there is no such upstream.
     ///
-    /// If `name` is an instance, its template's upstream is used. Only the problem code is copied, because the counts and the
-    /// description may concern other instances. If the instance's own tenant cannot get an OAuth access token, that problem is
-    /// reported instead.
+    /// If `name` is an instance, its template's upstream is used. Only the problem code is copied, because
+    /// the counts and the description may concern other instances. If the instance's own tenant cannot get an
+    /// OAuth access token, that problem is reported instead.
     pub fn about(&self, name: &ResourceName) -> Option<ProxyReport> {
         let upstream = match self.upstreams.iter().find(|upstream| upstream.resource == *name) {
             Some(upstream) => upstream.clone(),
@@ -165,7 +170,8 @@ pub struct ProxyUpstream {
     /// How long the oldest waiting call has waited.
     #[n(4)]
     pub longest_wait: Nanos,
-    /// A code that says why calls do not reach the vendor, such as `NO_ACCESS_TOKEN`. Empty if the upstream is working.
+    /// A code that says why calls do not reach the vendor, such as `NO_ACCESS_TOKEN`. Empty if the upstream
+    /// is working.
     #[n(5)]
     pub problem: String,
     /// A human-readable description of `problem`.
@@ -183,15 +189,16 @@ pub struct ProxyUpstream {
     /// The instances of some of those tenants, each with a description of its failure.
     #[cbor(n(10), default)]
     pub failing_tenants: BTreeMap<ResourceName, String>,
-    /// A code for the underlying reason why calls fail. For example, if `problem` is `NO_ACCESS_TOKEN`, this may be
-    /// `GRANT_REVOKED`. If it is empty, use `problem`. A template's upstream can have a cause even though `problem` is empty.
+    /// A code for the underlying reason why calls fail. For example, if `problem` is `NO_ACCESS_TOKEN`, this
+    /// may be `GRANT_REVOKED`. If it is empty, use `problem`. A template's upstream can have a cause even
+    /// though `problem` is empty.
     #[cbor(n(11), default)]
     pub cause: String,
     /// How many of the failing tenants have each `cause`.
     #[cbor(n(12), default)]
     pub failing_tenants_by_cause: BTreeMap<String, u64>,
-    /// Whether calls have failed, and none has succeeded since. Unlike `failures`, this does not expire, so it keeps an alert
-    /// open when the callers have merely given up.
+    /// Whether calls have failed, and none has succeeded since. Unlike `failures`, this does not expire, so
+    /// it keeps an alert open when the callers have merely given up.
     #[cbor(n(13), default)]
     pub awaits_success: bool,
     /// Whether the proxy has rejected its changed configuration.
@@ -225,8 +232,8 @@ impl ProxyUpstream {
         }
     }
 
-    /// Returns why the tenant of this instance cannot get an OAuth access token. Also looks up the parent name, because a tenant
-    /// such as `llm/acme` has one instance for each LLM model, such as `llm/acme/gpt`.
+    /// Returns why the tenant of this instance cannot get an OAuth access token. Also looks up the parent
+    /// name, because a tenant such as `llm/acme` has one instance for each LLM model, such as `llm/acme/gpt`.
     pub fn failure_of_tenant(&self, instance: &ResourceName) -> Option<&String> {
         if self.failing_tenants.is_empty() {
             return None;

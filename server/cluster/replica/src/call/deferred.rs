@@ -1,7 +1,7 @@
 //! The deferred calls that proxies report, and the requests that the leader passes back to them.
 //!
-//! A *deferred call* is a vendor call that a proxy saves in a database, its *store*, and sends later. If the call fails
-//! permanently or its outcome is unknown, it becomes a *dead letter*.
+//! A *deferred call* is a vendor call that a proxy saves in a database, its *store*, and sends later. If the
+//! call fails permanently or its outcome is unknown, it becomes a *dead letter*.
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{Nanos, ResourceName};
@@ -50,7 +50,8 @@ pub struct DeferredCalls {
     pub store_used_percent: u32,
 }
 
-/// A bulk import: the deferred calls that one team has submitted under one consumer name that begins with `import/`.
+/// A bulk import: the deferred calls that one team has submitted under one consumer name that begins with
+/// `import/`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Import {
     /// The consumer name, such as `import/contacts`.
@@ -59,7 +60,8 @@ pub struct Import {
     /// The team that has submitted the calls.
     #[n(1)]
     pub team: String,
-    /// The numbers of calls that wait, are paused, have succeeded, have failed, are unknown, and were cancelled.
+    /// The numbers of calls that wait, are paused, have succeeded, have failed, are unknown, and were
+    /// cancelled.
     #[n(2)]
     pub counts: [u64; 6],
     /// The expected time until no call waits.
@@ -119,7 +121,8 @@ pub struct ImportChange {
 }
 
 impl DeferredCalls {
-    /// Whether this store has calls that the request could act on: the import that it names, or otherwise any dead letter.
+    /// Whether this store has calls that the request could act on: the import that it names, or otherwise any
+    /// dead letter.
     pub fn has_calls_for(&self, request: &ProxyRequest) -> bool {
         match &request.import {
             Some(change) => self

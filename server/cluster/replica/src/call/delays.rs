@@ -65,8 +65,8 @@ pub enum Blocker {
     /// A limit has no room, or serves other requests first.
     #[n(0)]
     Limit(#[n(0)] Option<LimitName>),
-    /// The consumer's budget (its part of a limit) is closed or used up. If the consumer has no budget, the limit's remaining
-    /// capacity is reserved for the budgets of other consumers.
+    /// The consumer's budget (its part of a limit) is closed or used up. If the consumer has no budget, the
+    /// limit's remaining capacity is reserved for the budgets of other consumers.
     #[n(1)]
     Budget(#[n(0)] Option<LimitName>, #[n(1)] Option<BudgetName>),
     /// A pause, or a key that is not active.
@@ -86,8 +86,8 @@ impl Delays {
         self.blocked.iter().any(|blocked| blocked.turned_away > 0)
     }
 
-    /// Adds the wait times and call durations of `other`, but not its blocked requests. Used to sum up the resources that were
-    /// created from one template.
+    /// Adds the wait times and call durations of `other`, but not its blocked requests. Used to sum up the
+    /// resources that were created from one template.
     pub fn merge_times(&mut self, other: &Delays) {
         self.waits.merge(other.waits);
         self.calls.merge(other.calls);
@@ -103,7 +103,8 @@ impl Delays {
         }
     }
 
-    /// Adds to the counts for the same consumer and obstacle. A new combination is dropped if the list is full.
+    /// Adds to the counts for the same consumer and obstacle. A new combination is dropped if the list is
+    /// full.
     pub fn add(&mut self, new: Blocked) {
         if let Some(known) =
             self.blocked.iter_mut().find(|known| known.consumer == new.consumer && known.by == new.by)

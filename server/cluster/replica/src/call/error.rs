@@ -37,7 +37,8 @@ pub enum MemberRefusal {
     #[error("member {0} did not take over within an election timeout; the old leader remains the leader")]
     #[n(6)]
     TransferTimedOut(#[n(0)] NodeId),
-    /// The cluster has recorded a different data directory for this member, which means that the member has lost its disk.
+    /// The cluster has recorded a different data directory for this member, which means that the member has
+    /// lost its disk.
     #[error(
         "member {0} is known by another data directory: it lost its disk; remove it and add it under a new id"
     )]
@@ -114,8 +115,8 @@ pub enum ReplicaError {
         /// The log version that the call requires.
         #[n(0)]
         needed: LogVersion,
-        /// The members that do not support the required log version, or have not announced their support since they were
-        /// upgraded.
+        /// The members that do not support the required log version, or have not announced their support
+        /// since they were upgraded.
         #[n(1)]
         behind: Vec<NodeId>,
     },
@@ -123,8 +124,8 @@ pub enum ReplicaError {
     #[error("the deadline passed before the answer: it may have taken effect; {RETRY_ADVICE}")]
     #[n(6)]
     DeadlineExceeded,
-    /// The deadline of a read-only query passed. Only the node that the client called returns this error. It is never sent
-    /// between nodes, because earlier versions cannot decode it.
+    /// The deadline of a read-only query passed. Only the node that the client called returns this error. It
+    /// is never sent between nodes, because earlier versions cannot decode it.
     #[error("the deadline passed before the answer; nothing was changed")]
     #[n(11)]
     NoAnswer,
@@ -164,8 +165,8 @@ pub enum ReplicaError {
 fn advise_upgrade(needed: LogVersion, behind: &[NodeId]) -> String {
     let ids: Vec<_> = behind.iter().map(|id| format!("node {id}")).collect();
     if ids.is_empty() {
-        // No member is outdated: the last outdated member has just been upgraded, and the leader is about to switch to the new
-        // log version.
+        // No member is outdated: the last outdated member has just been upgraded, and the leader is about to
+        // switch to the new log version.
         return "the last member was upgraded just now: try again in a second".to_owned();
     }
     // Messages for users call the log version "rules".
@@ -191,8 +192,8 @@ pub enum FullQueue {
     #[error("all resources together")]
     #[n(2)]
     Cluster,
-    /// One access token has too many waiting requests, counted over all resources. A token may fill only a part of the cluster's
-    /// queue.
+    /// One access token has too many waiting requests, counted over all resources. A token may fill only a
+    /// part of the cluster's queue.
     #[error("the bearer of this token, at all resources")]
     #[n(3)]
     Token,

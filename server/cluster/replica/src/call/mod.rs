@@ -1,5 +1,6 @@
-//! The calls that a replica accepts, with their replies and errors. They pass through the replica's handle, and over the stream
-//! on which a follower forwards calls to the leader. Like log entries, they are encoded by `minicbor` with numbered fields.
+//! The calls that a replica accepts, with their replies and errors. They pass through the replica's handle,
+//! and over the stream on which a follower forwards calls to the leader. Like log entries, they are encoded
+//! by `minicbor` with numbered fields.
 
 mod activity;
 mod deferred;
@@ -43,8 +44,8 @@ pub enum Call {
         /// The command to apply.
         #[n(0)]
         command: Command,
-        /// The attempt number: 0 or 1 for the first attempt of a request. A retry is always decided through the Raft log, because
-        /// an earlier attempt may already have been granted.
+        /// The attempt number: 0 or 1 for the first attempt of a request. A retry is always decided through
+        /// the Raft log, because an earlier attempt may already have been granted.
         #[n(1)]
         attempt: u32,
         /// How long an acquire may wait in the queue. If `None`, the command is decided immediately.
@@ -69,8 +70,8 @@ pub enum Call {
     /// Transfer leadership to this voter. With 0, the leader chooses the voter whose log is most up to date.
     #[n(4)]
     TransferLeadership(#[n(0)] NodeId),
-    /// Record the data directory of a member. Only the leader's own transport calls this, when it first connects to a member
-    /// whose data directory is not known yet.
+    /// Record the data directory of a member. Only the leader's own transport calls this, when it first
+    /// connects to a member whose data directory is not known yet.
     #[n(5)]
     RegisterIncarnation {
         /// The member's id.
@@ -83,8 +84,8 @@ pub enum Call {
     /// Change the addresses of a member.
     #[n(6)]
     MoveMember(#[n(0)] Member),
-    /// A call made with an access token, executed only if the token allows it. The call is wrapped so that a version without
-    /// token support rejects it, instead of executing it unchecked.
+    /// A call made with an access token, executed only if the token allows it. The call is wrapped so that a
+    /// version without token support rejects it, instead of executing it unchecked.
     #[n(7)]
     OfToken {
         /// The caller's token.
@@ -94,24 +95,27 @@ pub enum Call {
         #[n(1)]
         call: Box<Call>,
     },
-    /// Add a client's counts of finished and failed work to the metrics of the called node, leader or not. A node that does not
-    /// know the resource rejects the call with [`ReplicaError::NotLeader`].
+    /// Add a client's counts of finished and failed work to the metrics of the called node, leader or not. A
+    /// node that does not know the resource rejects the call with [`ReplicaError::NotLeader`].
     #[n(8)]
     CountWork(#[n(0)] WorkReport),
-    /// Assign an id to a node that has none, and add the node as a learner. Only the leader's own transport makes this call,
-    /// after it has verified that the node's data directory is reachable at the given peer address.
+    /// Assign an id to a node that has none, and add the node as a learner. Only the leader's own transport
+    /// makes this call, after it has verified that the node's data directory is reachable at the given peer
+    /// address.
     #[n(16)]
     Admit(#[n(0)] Member),
-    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`] for a few seconds. The log records only
-    /// which proxies should be running, and the backlogs and problems that they may leave behind.
+    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`] for a few seconds. The
+    /// log records only which proxies should be running, and the backlogs and problems that they may leave
+    /// behind.
     #[n(12)]
     ReportProxy(#[n(0)] Box<ProxyReport>),
-    /// Ask a resource's proxies to resend failed deferred calls, or to change an import. The leader keeps the request in memory,
-    /// and delivers it in the reply to a proxy's next report.
+    /// Ask a resource's proxies to resend failed deferred calls, or to change an import. The leader keeps the
+    /// request in memory, and delivers it in the reply to a proxy's next report.
     #[n(21)]
     AskProxies(#[n(0)] ProxyRequest),
-    /// A call that the audit log records, together with who made it. Only the node's request router adds this wrapper, always
-    /// outside the token wrapper. Of the methods in this file, only [`Call::token`] looks inside it.
+    /// A call that the audit log records, together with who made it. Only the node's request router adds this
+    /// wrapper, always outside the token wrapper. Of the methods in this file, only [`Call::token`] looks
+    /// inside it.
     #[n(20)]
     OfActor {
         /// The caller to record in the audit log.
@@ -123,7 +127,8 @@ pub enum Call {
     },
 }
 
-/// How long a request may wait in the queue. The time counts from the first attempt, even if the leader has changed since.
+/// How long a request may wait in the queue. The time counts from the first attempt, even if the leader has
+/// changed since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Wait {
     /// The maximum wait, counted from the first attempt. It never extends beyond the call's deadline.
@@ -132,7 +137,8 @@ pub struct Wait {
     /// How much of `max_wait` had passed when this attempt began. Larger values count as `max_wait`.
     #[n(1)]
     pub waited_for: Nanos,
-    /// The length of this attempt, if it is a long poll. Its client then stops listening, and sends the next attempt.
+    /// The length of this attempt, if it is a long poll. Its client then stops listening, and sends the next
+    /// attempt.
     #[n(2)]
     pub long_poll: Option<Nanos>,
     /// The client will ask again after a denial.
@@ -203,8 +209,8 @@ impl Call {
         }
     }
 
-    /// Adds `times` to the call's attempt number. Use it when the client's gRPC library has resent the call automatically,
-    /// because the client's own attempt number does not count those retries.
+    /// Adds `times` to the call's attempt number. Use it when the client's gRPC library has resent the call
+    /// automatically, because the client's own attempt number does not count those retries.
     pub fn count_automatic_retries(&mut self, times: u32) {
         if let Call::Command { attempt, .. } = self.without_token_mut()
             && times > 0
@@ -222,18 +228,19 @@ impl Call {
         }
     }
 
-    /// Marks the call as a retry by increasing its attempt number. The leader always decides a retry through the Raft log,
-    /// because an earlier attempt may have been granted.
+    /// Marks the call as a retry by increasing its attempt number. The leader always decides a retry through
+    /// the Raft log, because an earlier attempt may have been granted.
     pub fn count_attempt(&mut self) {
         if let Call::Command { attempt, .. } = self.without_token_mut() {
             *attempt = attempt.saturating_add(1).max(FIRST_ATTEMPT + 1);
         }
     }
 
-    /// Before a retry, records how long the request has already waited, so that it keeps its position in the queue.
+    /// Before a retry, records how long the request has already waited, so that it keeps its position in the
+    /// queue.
     ///
-    /// `first_wait` holds the wait settings of the first attempt, which got no reply. `elapsed` is the time since that attempt
-    /// began.
+    /// `first_wait` holds the wait settings of the first attempt, which got no reply. `elapsed` is the time
+    /// since that attempt began.
     pub fn record_time_waited(&mut self, first_wait: Wait, elapsed: Nanos) {
         if let Call::Command { wait: Some(wait), .. } = self.without_token_mut() {
             wait.waited_for = first_wait.before() + elapsed;
@@ -290,8 +297,8 @@ impl Call {
         }
     }
 
-    /// Assigns a request id to a request that may wait and has no id. The leader may change during a long wait, and the id makes
-    /// the retry safe.
+    /// Assigns a request id to a request that may wait and has no id. The leader may change during a long
+    /// wait, and the id makes the retry safe.
     pub fn assign_request_id_if_waiting(&mut self, generate_id: impl FnOnce() -> RequestId) {
         if let Call::Command { command: Command::Acquire(acquire), wait: Some(_), .. } =
             self.without_token_mut()
@@ -311,16 +318,19 @@ impl Call {
 fn is_repeatable_command(command: &Command) -> bool {
     match command {
         Command::Acquire(acquire) => acquire.request_id.is_some(),
-        // Repeating a renewal is safe. The client measures the lease from its first attempt, so after a repeat the lease only
-        // lasts longer than the client assumes.
+        // Repeating a renewal is safe. The client measures the lease from its first attempt, so after a
+        // repeat the lease only lasts longer than the client assumes.
         Command::Renew(_) => true,
-        // This command drops vendor responses that were stored for other workers to reuse. Dropping them twice is harmless.
+        // This command drops vendor responses that were stored for other workers to reuse. Dropping them
+        // twice is harmless.
         Command::InvalidateResults(_) => true,
         // Repeating these commands has the same effect as applying them once.
         Command::WatchCache(_) | Command::ReportWrite(_) | Command::ClaimRefresh(_) => true,
-        // Each chunk of a backup that is being restored has an id and an offset, by which a duplicate is recognised.
+        // Each chunk of a backup that is being restored has an id and an offset, by which a duplicate is
+        // recognised.
         Command::Restore(_) => true,
-        // Feedback is safe to repeat only if it names its permit, because a duplicate is recognised by the permit's id.
+        // Feedback is safe to repeat only if it names its permit, because a duplicate is recognised by the
+        // permit's id.
         Command::Report(report) => report.permit.is_some(),
         _ => false,
     }

@@ -1,4 +1,5 @@
-//! The bookkeeping that accompanies a client's call inside the node that decides it, until the call has its reply.
+//! The bookkeeping that accompanies a client's call inside the node that decides it, until the call has its
+//! reply.
 
 use tollgate_limiter::{Nanos, SessionId, TokenId};
 
@@ -7,8 +8,8 @@ use super::Wait;
 /// Identifies a client's call within the node that decides it. A process never uses a number twice.
 pub type CallNumber = u64;
 
-/// The bookkeeping for a client's call that has no reply yet. `ReplicaHandle` creates it, and it accompanies the call through the
-/// leader's command queue, the waiting queue and the Raft proposal.
+/// The bookkeeping for a client's call that has no reply yet. `ReplicaHandle` creates it, and it accompanies
+/// the call through the leader's command queue, the waiting queue and the Raft proposal.
 #[derive(Debug)]
 pub struct OpenCall<C> {
     /// Identifies the call when its client cancels it.
@@ -21,8 +22,8 @@ pub struct OpenCall<C> {
     pub(crate) worker: Option<Worker>,
     /// Whether the client may have sent this call before.
     pub(crate) is_retry: bool,
-    /// How long the request has waited, as the reply will report it. The current attempt's wait is added only when the request
-    /// leaves the waiting queue.
+    /// How long the request has waited, as the reply will report it. The current attempt's wait is added only
+    /// when the request leaves the waiting queue.
     pub(crate) waited: Nanos,
     /// `None` if the call may not wait in the queue.
     timer: Option<WaitTimer>,
@@ -77,8 +78,8 @@ impl<C> OpenCall<C> {
         self.timer.is_some()
     }
 
-    /// Whether this call follows the long poll `earlier`, given that both have the same request id. A poll counts as ended after
-    /// half of its length, because it may have reached this node late.
+    /// Whether this call follows the long poll `earlier`, given that both have the same request id. A poll
+    /// counts as ended after half of its length, because it may have reached this node late.
     pub(crate) fn follows_long_poll(&self, earlier: &OpenCall<C>, now: Nanos) -> bool {
         let Some(WaitTimer { arrived_at, long_poll: Some(length), .. }) = earlier.timer else { return false };
         self.worker == earlier.worker && now >= arrived_at + Nanos(length.0 / 2)

@@ -35,7 +35,8 @@ pub enum Query {
         /// The name of the resource.
         #[n(0)]
         name: ResourceName,
-        /// Return only the counters of this subject or key, for limits that count each subject or key separately.
+        /// Return only the counters of this subject or key, for limits that count each subject or key
+        /// separately.
         #[n(1)]
         scope_value: Option<Label>,
         /// The maximum number of counters to return for each limit.
@@ -51,8 +52,9 @@ pub enum Query {
     /// An estimate of how long the given work would take under the current limits.
     #[n(5)]
     Estimate(#[n(0)] Work),
-    /// The feedback rules of a resource, which define how it reacts to vendor responses. A follower responds if it knows the
-    /// resource, and otherwise returns [`NotLeader`](super::ReplicaError::NotLeader). The leader always responds.
+    /// The feedback rules of a resource, which define how it reacts to vendor responses. A follower responds
+    /// if it knows the resource, and otherwise returns [`NotLeader`](super::ReplicaError::NotLeader). The
+    /// leader always responds.
     #[n(6)]
     FeedbackRulesHere(#[n(0)] CallTarget),
     /// The history of vendor calls, errors and queues.

@@ -13,14 +13,15 @@ use crate::members::{Member, NodeId};
 /// The reply to a call. It is moved many times, so large parts are boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Reply {
-    /// The reply to a command: the limiter's result from applying it. A denial may also be decided without a log entry.
+    /// The reply to a command: the limiter's result from applying it. A denial may also be decided without a
+    /// log entry.
     #[n(0)]
     Command {
         /// The outcome of the command, or its rejection.
         #[n(0)]
         result: Box<CommandResult>,
-        /// How long the request waited for a leader and in the queue, including earlier attempts. Zero if it was decided
-        /// immediately.
+        /// How long the request waited for a leader and in the queue, including earlier attempts. Zero if it
+        /// was decided immediately.
         #[cbor(n(1), default)]
         waited: Nanos,
     },
@@ -37,11 +38,12 @@ pub enum Reply {
         #[n(1)]
         more: bool,
     },
-    /// The reply to [`Query::Usage`](super::Query::Usage): the usage, which is `None` if the resource does not exist, and the
-    /// resource's failed calls and proxy reports.
+    /// The reply to [`Query::Usage`](super::Query::Usage): the usage, which is `None` if the resource does
+    /// not exist, and the resource's failed calls and proxy reports.
     #[n(3)]
     Usage(#[n(0)] Option<Box<ResourceUsage>>, #[n(1)] Option<Box<super::Troubles>>),
-    /// The reply to [`Query::Cluster`](super::Query::Cluster) and [`Query::ClusterHere`](super::Query::ClusterHere).
+    /// The reply to [`Query::Cluster`](super::Query::Cluster) and
+    /// [`Query::ClusterHere`](super::Query::ClusterHere).
     #[n(4)]
     Cluster(#[n(0)] Box<ClusterView>),
     /// The reply to a membership change or a leadership transfer.
@@ -50,8 +52,8 @@ pub enum Reply {
     /// The reply to [`Query::Estimate`](super::Query::Estimate).
     #[n(6)]
     Estimate(#[n(0)] Box<Result<WorkEstimate, WorkRejection>>),
-    /// The reply to [`Query::FeedbackRulesHere`](super::Query::FeedbackRulesHere). Holds the default rules if the resource is
-    /// unknown.
+    /// The reply to [`Query::FeedbackRulesHere`](super::Query::FeedbackRulesHere). Holds the default rules if
+    /// the resource is unknown.
     #[n(7)]
     FeedbackRules(#[n(0)] Box<FeedbackRules>),
     /// The reply to [`Query::History`](super::Query::History).
@@ -66,8 +68,8 @@ pub enum Reply {
     /// The reply to [`Call::ReportProxy`](super::Call::ReportProxy).
     #[n(13)]
     ProxyListed,
-    /// The reply to [`Call::ReportProxy`](super::Call::ReportProxy) if people have asked the proxy to resend failed calls or
-    /// to change an import.
+    /// The reply to [`Call::ReportProxy`](super::Call::ReportProxy) if people have asked the proxy to resend
+    /// failed calls or to change an import.
     #[n(22)]
     ProxyListedWith(#[n(0)] Vec<super::ProxyRequest>),
     /// The reply to [`Call::AskProxies`](super::Call::AskProxies): whether a proxy will get the request.
@@ -98,10 +100,11 @@ impl Reply {
         Reply::Command { result: Box::new(Ok(CommandOutcome::Denied(denial))), waited }
     }
 
-    /// Returns the permit that this reply grants, so that it can be given back if the reply cannot be delivered.
+    /// Returns the permit that this reply grants, so that it can be given back if the reply cannot be
+    /// delivered.
     ///
-    /// Returns `None` if the reply only repeats the grant of an earlier attempt, because the client may already be using that
-    /// permit.
+    /// Returns `None` if the reply only repeats the grant of an earlier attempt, because the client may
+    /// already be using that permit.
     pub fn permit_to_give_back(&self) -> Option<PermitId> {
         match self.answer()? {
             Ok(CommandOutcome::Granted(grant)) if !grant.replayed => Some(grant.permit),
@@ -176,10 +179,12 @@ pub struct MemberView {
     /// Whether the member is a voter, as opposed to a learner.
     #[n(1)]
     pub voter: bool,
-    /// Whether this node had contact with the member within an election timeout. A follower can reach only itself and the leader.
+    /// Whether this node had contact with the member within an election timeout. A follower can reach only
+    /// itself and the leader.
     #[n(2)]
     pub reachable: bool,
-    /// The index of the last log entry on the member's disk, as far as the leader knows. 0 in a follower's view.
+    /// The index of the last log entry on the member's disk, as far as the leader knows. 0 in a follower's
+    /// view.
     #[n(3)]
     pub matched_index: u64,
     /// The highest log version that the member supports, or `None` if it has not announced one.
@@ -188,8 +193,9 @@ pub struct MemberView {
     /// Whether the member is reachable and its free disk space is below its reserve.
     #[cbor(n(5), default)]
     pub disk_is_low: bool,
-    /// How far the member's wall clock is ahead of this node's (negative if it is behind). Network delay makes this uncertain, so
-    /// it is the possible value closest to zero. `None` if this node has no recent reading of that clock.
+    /// How far the member's wall clock is ahead of this node's (negative if it is behind). Network delay
+    /// makes this uncertain, so it is the possible value closest to zero. `None` if this node has no recent
+    /// reading of that clock.
     #[n(6)]
     pub clock_offset_ns: Option<i64>,
 }

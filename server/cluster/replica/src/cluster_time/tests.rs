@@ -1,7 +1,7 @@
 //! Tests cluster time when wall clocks are wrong, or their readings are late or missing.
 //!
-//! `resume` starts the clock after an outage. It returns an upper bound on the wall time, or `None` if the leader must wait. A
-//! peer's reading gives an upper bound only if it echoes a recent time of this node.
+//! `resume` starts the clock after an outage. It returns an upper bound on the wall time, or `None` if the
+//! leader must wait. A peer's reading gives an upper bound only if it echoes a recent time of this node.
 
 use proptest::prelude::*;
 use tollgate_limiter::ClusterTime;
@@ -26,7 +26,8 @@ fn record_peer_clock(clock: &mut ClusterClock, peer: NodeId, wall: WallTime, now
     clock.record_peer(peer, wall, Some(now.boot), now);
 }
 
-/// An entry of the current leader (`is_from_current_leader`), in term 2. It arrives without delay, at the local time `before`.
+/// An entry of the current leader (`is_from_current_leader`), in term 2. It arrives without delay, at the
+/// local time `before`.
 fn fresh_entry(state: Stamp, now: ClockReading) -> AppliedStamp {
     AppliedStamp { time: state, term: Some(2), issued_no_later_than: now.boot, is_from_current_leader: true }
 }
@@ -88,7 +89,8 @@ fn one_wall_clock_set_ahead_does_not_skew_cluster_time_after_a_restart() {
 
 #[test]
 fn one_wall_clock_set_behind_does_not_skew_cluster_time_after_a_restart() {
-    // Node 2 is a day behind. Before the outage this node reads the clock of node 2, and afterwards the clock of node 3.
+    // Node 2 is a day behind. Before the outage this node reads the clock of node 2, and afterwards the clock
+    // of node 3.
     let mut before = ClusterClock::new(THIS_NODE);
     before.follow(fresh_entry(
         stamp_at(cluster_ms(400), wall_ms(9_900)),
@@ -110,8 +112,8 @@ fn one_wall_clock_set_behind_does_not_skew_cluster_time_after_a_restart() {
 
 #[test]
 fn a_delayed_reading_and_a_wrong_clock_do_not_advance_cluster_time() {
-    // This node's clock is a day behind, and node 3's correct reading arrives late. With an echo that is 2 s old, node 3's clock
-    // is at most 2 s past that reading. An echo that is 10 s old has expired.
+    // This node's clock is a day behind, and node 3's correct reading arrives late. With an echo that is 2 s
+    // old, node 3's clock is at most 2 s past that reading. An echo that is 10 s old has expired.
     for (echoed_ms, expected_ms) in [(Some(98_000), Some(12_000)), (Some(90_000), None), (None, None)] {
         let mut clock = ClusterClock::new(THIS_NODE);
         clock.follow(fresh_entry(
@@ -131,8 +133,8 @@ fn a_delayed_reading_and_a_wrong_clock_do_not_advance_cluster_time() {
 fn cluster_time_continues_from_the_last_entry_of_a_lagging_leader() {
     let mut clock = ClusterClock::new(THIS_NODE);
 
-    // This node has led, or followed a leader, in term 2. In term 3, a leader that lags by 300 ms has stamped an entry; the entry
-    // took 40 ms to arrive, and is applied when this node leads in term 4.
+    // This node has led, or followed a leader, in term 2. In term 3, a leader that lags by 300 ms has stamped
+    // an entry; the entry took 40 ms to arrive, and is applied when this node leads in term 4.
     clock.follow(fresh_entry(LAST_STAMP, local_clocks(uptime_ms(100), wall_ms(10_000))));
     let entry = |term| AppliedStamp {
         time: stamp_at(cluster_ms(1_200), wall_ms(11_000)),
@@ -210,8 +212,8 @@ fn a_node_that_catches_up_derives_cluster_time_from_the_newest_log_entry() {
 fn two_wrong_clocks_out_of_five_do_not_skew_cluster_time_after_a_restart() {
     let voters = [1, 2, 3, 4, 5];
 
-    // Before the outage, this node reads nodes 1 and 2, which are a day behind. Afterwards it reads node 4, which is correct,
-    // and node 5, which is a day ahead.
+    // Before the outage, this node reads nodes 1 and 2, which are a day behind. Afterwards it reads node 4,
+    // which is correct, and node 5, which is a day ahead.
     let mut before = ClusterClock::new(3);
     before.follow(fresh_entry(
         stamp_at(cluster_ms(400), wall_ms(9_900)),
@@ -243,7 +245,8 @@ fn a_peer_clock_reading_of_unknown_age_is_ignored_when_resuming_cluster_time() {
 
 #[test]
 fn an_out_of_order_reading_does_not_replace_a_newer_reading() {
-    // Node 2 echoes the present moment. Then two of its earlier messages arrive: one without an echo, one with an earlier moment.
+    // Node 2 echoes the present moment. Then two of its earlier messages arrive: one without an echo, one
+    // with an earlier moment.
     let mut clock = ClusterClock::new(THIS_NODE);
     let wrong_ms = 10_000 - DAY_MS;
     record_peer_clock(&mut clock, 2, wall_ms(70_000), local_clocks(uptime_ms(50), wall_ms(wrong_ms)));
@@ -257,7 +260,8 @@ fn an_out_of_order_reading_does_not_replace_a_newer_reading() {
 
 #[test]
 fn a_leader_waits_when_its_upper_bound_on_wall_time_has_expired() {
-    // This node's clock is a day behind, which hides the outage. Node 2 gives an upper bound only while its reading is fresh.
+    // This node's clock is a day behind, which hides the outage. Node 2 gives an upper bound only while its
+    // reading is fresh.
     let mut clock = ClusterClock::new(THIS_NODE);
     let last = LAST_STAMP;
     let wrong_ms = 10_000 - DAY_MS;
@@ -307,8 +311,8 @@ fn a_peer_clock_reading_older_than_3_seconds_is_ignored_when_resuming_cluster_ti
 }
 
 proptest! {
-    /// Whatever the wall clocks do: a leader's time never goes backwards, and while its clock has an anchor it
-    /// advances exactly as its boot clock does.
+    /// Whatever the wall clocks do: a leader's time never goes backwards, and while its clock has an anchor
+    /// it advances exactly as its boot clock does.
     #[test]
     fn cluster_time_advances_exactly_with_the_leaders_boot_clock(
         steps in prop::collection::vec((0_u64..5_000, -DAY_MS..DAY_MS, -DAY_MS..DAY_MS), 1..40),
@@ -328,7 +332,8 @@ proptest! {
         }
     }
 
-    /// After a restart, time advances by no more than the second largest of three clocks shows, whichever were read.
+    /// After a restart, time advances by no more than the second largest of three clocks shows, whichever
+    /// were read.
     #[test]
     fn after_a_restart_cluster_time_advances_no_further_than_the_median_wall_clock(
         walls in prop::array::uniform3(0_i64..DAY_MS), is_read in prop::array::uniform2(any::<bool>()),

@@ -1,10 +1,12 @@
 //! The discovery state machine of a node that has no id yet.
 //!
-//! The node probes its peers in rounds until it can join a cluster or found (create) a new cluster. Its driver sends the
-//! questions from `begin_round`, and passes the answers to `end_round`. Each way takes several rounds:
+//! The node probes its peers in rounds until it can join a cluster or found (create) a new cluster. Its
+//! driver sends the questions from `begin_round`, and passes the answers to `end_round`. Each way takes
+//! several rounds:
 //!
 //! * Joining: learn the leader's address, ask the leader for an id, and find that id in a peer's member list.
-//! * Founding: find that all peers are *empty* (have no id), and confirm in the next round that they have not changed.
+//! * Founding: find that all peers are *empty* (have no id), and confirm in the next round that they have not
+//!   changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,10 +35,11 @@ pub struct Newcomer {
     only_joins: bool,
     /// How many more rounds to wait for contact from an existing cluster, before this node may found one.
     rounds_to_listen: u32,
-    /// The peers that were ready to found a new cluster in the previous round of probes. The cluster is founded only if the next
-    /// round finds the same nodes.
+    /// The peers that were ready to found a new cluster in the previous round of probes. The cluster is
+    /// founded only if the next round finds the same nodes.
     unconfirmed_founders: Option<Members>,
-    /// Whether a founder's [`DiscoveryRequest::Confirm`] has arrived during this round, so that the round's answers may be stale.
+    /// Whether a founder's [`DiscoveryRequest::Confirm`] has arrived during this round, so that the round's
+    /// answers may be stale.
     is_round_void: bool,
 }
 
@@ -50,9 +53,9 @@ struct JoinContacts<'a> {
 impl Newcomer {
     /// Creates the discovery state of a node that has no id yet.
     ///
-    /// `this` describes the node itself, and `peers` lists the peer addresses of the founding members. The node waits for
-    /// `rounds_to_listen` rounds of probes before it may found a cluster. A cluster may already exist at addresses outside
-    /// `peers`, and the node notices it only when a member makes contact.
+    /// `this` describes the node itself, and `peers` lists the peer addresses of the founding members. The
+    /// node waits for `rounds_to_listen` rounds of probes before it may found a cluster. A cluster may
+    /// already exist at addresses outside `peers`, and the node notices it only when a member makes contact.
     pub fn new(this: Member, peers: &[String], only_joins: bool, rounds_to_listen: u32) -> Newcomer {
         // Sort the addresses and drop duplicates, so that the lists of different nodes can be compared.
         let peers = BTreeSet::from_iter(peers.iter().cloned()).into_iter().collect();
@@ -68,8 +71,8 @@ impl Newcomer {
         }
     }
 
-    /// Responds to another node's discovery request, saying that this node has no id yet. A `Confirm` also invalidates this
-    /// node's current round, because the sender is about to found a cluster.
+    /// Responds to another node's discovery request, saying that this node has no id yet. A `Confirm` also
+    /// invalidates this node's current round, because the sender is about to found a cluster.
     pub fn answer(&mut self, question: &DiscoveryRequest) -> DiscoveryResponse {
         self.is_round_void |= *question == DiscoveryRequest::Confirm;
         DiscoveryResponse::Empty {
@@ -79,16 +82,16 @@ impl Newcomer {
         }
     }
 
-    /// Records that a cluster member at `address` tried to reach a fellow member at this node's address. This node then probes
-    /// that address too, to find the cluster.
+    /// Records that a cluster member at `address` tried to reach a fellow member at this node's address. This
+    /// node then probes that address too, to find the cluster.
     pub fn record_caller(&mut self, address: &str) {
         if self.callers.len() < CALLERS_MAX && !self.peers.iter().any(|peer| peer == address) {
             self.callers.insert(address.to_owned());
         }
     }
 
-    /// Whether all peers were ready to found a cluster, so that only a confirming round of probes remains. That round should
-    /// begin at once.
+    /// Whether all peers were ready to found a cluster, so that only a confirming round of probes remains.
+    /// That round should begin at once.
     pub fn is_confirming(&self) -> bool {
         self.unconfirmed_founders.is_some()
     }
@@ -108,8 +111,8 @@ impl Newcomer {
         questions
     }
 
-    /// Ends a round of probing the peers, given a result for each address that was asked. Returns this node's new id, or why it
-    /// must keep waiting.
+    /// Ends a round of probing the peers, given a result for each address that was asked. Returns this node's
+    /// new id, or why it must keep waiting.
     pub fn end_round(&mut self, mut answers: RoundAnswers) -> Result<Admission, Waiting> {
         // A list of founders can be confirmed only by the very next round.
         let previous_founders = self.unconfirmed_founders.take();
@@ -148,12 +151,13 @@ impl Newcomer {
             return Err(Waiting::Looking);
         }
         self.only_joins = true;
-        // Take id 1, because ids follow the order of the addresses, and only the first address founds a cluster.
+        // Take id 1, because ids follow the order of the addresses, and only the first address founds a
+        // cluster.
         Ok(Admission { id: 1, founders: Some(founders) })
     }
 
-    /// Stops probing nodes that contacted this node by mistake, through a stale DNS record. Such a node has no cluster, or its
-    /// cluster has no member at this node's address.
+    /// Stops probing nodes that contacted this node by mistake, through a stale DNS record. Such a node has
+    /// no cluster, or its cluster has no member at this node's address.
     fn forget_unrelated_callers(&mut self, answers: &mut RoundAnswers) {
         self.callers.retain(|caller| {
             let is_stranger = match answers.get(caller) {
@@ -163,7 +167,8 @@ impl Newcomer {
                 Some(Ok(DiscoveryResponse::Empty { .. })) => true,
                 Some(Err(_)) | None => false,
             };
-            // Keep the answer of the leader that this node has asked for an id: it does not list this node before admitting it.
+            // Keep the answer of the leader that this node has asked for an id: it does not list this node
+            // before admitting it.
             if is_stranger && self.leader.as_ref() != Some(caller) {
                 answers.remove(caller);
             }
@@ -181,7 +186,8 @@ impl Newcomer {
                 members.admitted(&self.this)
             };
             if let Some(own_record) = own_record {
-                // The members are still the founders if that peer has applied no log entry since the founding.
+                // The members are still the founders if that peer has applied no log entry since the
+                // founding.
                 let founders = if *are_founders { Some(members.clone()) } else { None };
                 return Some(Admission { id: own_record.id, founders });
             }
@@ -189,8 +195,8 @@ impl Newcomer {
         None
     }
 
-    /// Chooses the leader that this node will ask for an id in the next round of probes. Returns the reason why this node is
-    /// still waiting.
+    /// Chooses the leader that this node will ask for an id in the next round of probes. Returns the reason
+    /// why this node is still waiting.
     fn choose_leader(&mut self, answers: &RoundAnswers) -> Waiting {
         let JoinContacts { first_member, leader } = self.find_join_contacts(answers);
         let leader = leader.cloned();
@@ -242,8 +248,9 @@ impl Newcomer {
         JoinContacts { first_member, leader: multi_node_leader.or(single_node_leader) }
     }
 
-    /// Whether this node may join an empty one-node cluster, which a peer founds if it is started alone by accident. That requires
-    /// that all peers have answered, and that no peer belongs to a cluster with data or with several members.
+    /// Whether this node may join an empty one-node cluster, which a peer founds if it is started alone by
+    /// accident. That requires that all peers have answered, and that no peer belongs to a cluster with data
+    /// or with several members.
     fn may_join_unused_cluster(&self, answers: &RoundAnswers) -> bool {
         if seeded_bug!("newcomer-joins-any-cluster") {
             return true;
@@ -256,8 +263,8 @@ impl Newcomer {
         })
     }
 
-    /// Returns the members of a new cluster, with ids in the order of their addresses. Fails if a peer is not ready, or if
-    /// another node is responsible for founding the cluster.
+    /// Returns the members of a new cluster, with ids in the order of their addresses. Fails if a peer is not
+    /// ready, or if another node is responsible for founding the cluster.
     fn list_founders(&self, answers: &RoundAnswers) -> Result<Members, Waiting> {
         let mut nodes = BTreeMap::from([(&self.this.peer_address, &self.this)]);
         let mut unready_peers = Vec::new();

@@ -1,8 +1,9 @@
 //! A node that has only ever run alone, and whose configuration now names other peers.
 //!
-//! Either its cluster is about to grow, or the node was started once before it got its real configuration. If it has no resources
-//! or tokens, it discards its cluster and becomes a [`Newcomer`](super::Newcomer). Otherwise it serves requests, unless a peer
-//! belongs to another cluster that is in use, which means that it has data or several members.
+//! Either its cluster is about to grow, or the node was started once before it got its real configuration. If
+//! it has no resources or tokens, it discards its cluster and becomes a [`Newcomer`](super::Newcomer).
+//! Otherwise it serves requests, unless a peer belongs to another cluster that is in use, which means that it
+//! has data or several members.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,8 +32,8 @@ pub struct Standalone {
 }
 
 impl Standalone {
-    /// Reads the state. Returns `None` if the cluster has ever had other members, or if the directory cannot be read. The replica
-    /// reports read errors when it starts.
+    /// Reads the state. Returns `None` if the cluster has ever had other members, or if the directory cannot
+    /// be read. The replica reports read errors when it starts.
     pub fn read(data_dir: &Arc<DataDir>) -> Option<Standalone> {
         // Check the id and the founders first, to avoid reading the log.
         let founders = data_dir.founders().ok()?;
@@ -56,8 +57,8 @@ impl Standalone {
     }
 }
 
-/// Whether the entry changes the membership, other than by changing the addresses of this node. Returns true for an unreadable
-/// change, so that a log that may belong to a larger cluster is never discarded.
+/// Whether the entry changes the membership, other than by changing the addresses of this node. Returns true
+/// for an unreadable change, so that a log that may belong to a larger cluster is never discarded.
 fn adds_another_member(entry: &Entry) -> bool {
     if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
         return false;
@@ -70,8 +71,8 @@ fn adds_another_member(entry: &Entry) -> bool {
     }
 }
 
-/// The configured peers of a one-node cluster that turn out to belong to another cluster. While any such peer exists, this node
-/// grants no permits.
+/// The configured peers of a one-node cluster that turn out to belong to another cluster. While any such peer
+/// exists, this node grants no permits.
 #[derive(Clone, Debug)]
 pub struct ConflictingClusters {
     own_incarnation: Incarnation,
@@ -84,8 +85,8 @@ impl ConflictingClusters {
         ConflictingClusters { own_incarnation, addresses: BTreeSet::new() }
     }
 
-    /// Records whether the peer at `address` belongs to another cluster, according to its answer. A peer that stops answering
-    /// keeps its last status.
+    /// Records whether the peer at `address` belongs to another cluster, according to its answer. A peer that
+    /// stops answering keeps its last status.
     pub fn note(&mut self, address: &str, answer: &DiscoveryResponse) {
         let is_other_cluster = match answer {
             DiscoveryResponse::Cluster { members, .. } => {

@@ -1,4 +1,5 @@
-//! Tests how nodes with empty disks found (create) or join a cluster. A node has a host name, and an incarnation. For example, `newcomer("a", 11)` is `newcomer("a", 10)` after its disk was wiped.
+//! Tests how nodes with empty disks found (create) or join a cluster. A node has a host name, and an
+//! incarnation. For example, `newcomer("a", 11)` is `newcomer("a", 10)` after its disk was wiped.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +50,8 @@ fn cluster_answer(members: &Members, are_founders: bool) -> DiscoveryResponse {
     }
 }
 
-/// Begins a round and collects its answers. Only `empty_peers` are reachable, and optionally one `member`, which is given as
-/// its address and its answer.
+/// Begins a round and collects its answers. Only `empty_peers` are reachable, and optionally one `member`,
+/// which is given as its address and its answer.
 fn collect_answers(
     discoverer: &mut Newcomer,
     empty_peers: &mut [&mut Newcomer],

@@ -1,5 +1,5 @@
-//! Logs when circuit breakers open or close. A template can have thousands of instances, and a
-//! vendor's outage opens all their circuits. So only the first few changes are logged, and the rest are counted.
+//! Logs when circuit breakers open or close. A template can have thousands of instances, and a vendor's
+//! outage opens all their circuits. So only the first few changes are logged, and the rest are counted.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Checks the free disk space, and logs when it falls below the reserve or recovers. A leader that is low on space transfers
-//! leadership to a voter that has space. If there is no such voter, it rejects all writes. A follower that is low on space works
-//! as usual.
+//! Checks the free disk space, and logs when it falls below the reserve or recovers. A leader that is low on
+//! space transfers leadership to a voter that has space. If there is no such voter, it rejects all writes. A
+//! follower that is low on space works as usual.
 
 use std::path::Path;
 

@@ -31,7 +31,8 @@ use crate::{
     storage::snapshot_file::SnapshotFiles,
 };
 
-/// The components that perform the I/O (the effects) that the replica requests, such as log writes, messages and replies.
+/// The components that perform the I/O (the effects) that the replica requests, such as log writes, messages
+/// and replies.
 pub(super) struct Effects {
     pub observer: Box<dyn Observer>,
     /// The replies collected from effects that have not been sent yet.
@@ -105,8 +106,8 @@ impl Effects {
         Ok(())
     }
 
-    /// Publishes the replica's status at once if an urgent field has changed, such as the leader, the members or the tokens.
-    /// Other changes are published at the next tick.
+    /// Publishes the replica's status at once if an urgent field has changed, such as the leader, the members
+    /// or the tokens. Other changes are published at the next tick.
     pub fn publish_urgent_changes(&self, replica: &Replica<ReplySender>, publisher: &watch::Sender<Status>) {
         let status = replica.status();
         let published = publisher.borrow();
@@ -123,8 +124,8 @@ impl Effects {
         }
     }
 
-    /// Publishes the whole status, and reports it to the observer. This runs once per tick, because waking every receiver for
-    /// each log entry would cost more than applying the entry.
+    /// Publishes the whole status, and reports it to the observer. This runs once per tick, because waking
+    /// every receiver for each log entry would cost more than applying the entry.
     pub fn publish_progress(&mut self, replica: &Replica<ReplySender>, publisher: &watch::Sender<Status>) {
         let status = replica.status();
         self.observer.on_tick(&Progress {
@@ -148,8 +149,8 @@ impl Effects {
     }
 }
 
-/// Logs and publishes a changed status. Call this only after a change, because taking the write lock blocks while another thread
-/// reads.
+/// Logs and publishes a changed status. Call this only after a change, because taking the write lock blocks
+/// while another thread reads.
 fn publish(status: Status, publisher: &watch::Sender<Status>) {
     log_changes::log_status_changes(&publisher.borrow(), &status);
     publisher.send_replace(status);

@@ -1,4 +1,5 @@
-//! Logs the changes that operators look for: a new leader or term, membership changes, and the completion of an upgrade.
+//! Logs the changes that operators look for: a new leader or term, membership changes, and the completion of
+//! an upgrade.
 
 use std::fmt::{self, Display, Formatter};
 

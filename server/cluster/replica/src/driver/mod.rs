@@ -1,8 +1,8 @@
-//! The task that passes events to the replica and performs its effects. It is the only async part of replication, and makes no
-//! decisions.
+//! The task that passes events to the replica and performs its effects. It is the only async part of
+//! replication, and makes no decisions.
 //!
-//! Each iteration of `Driver::run` waits for one event, handles all other events that have arrived, and then flushes the replica.
-//! So calls that arrive together can share one log entry and one disk write.
+//! Each iteration of `Driver::run` waits for one event, handles all other events that have arrived, and then
+//! flushes the replica. So calls that arrive together can share one log entry and one disk write.
 
 mod circuit_log;
 mod disk;
@@ -44,8 +44,8 @@ use super::{
 /// The maximum number of events of one kind that the replica handles before its next [`Replica::flush`].
 const DRAINED_MAX: usize = 4_096;
 
-/// How many bytes of log entries are applied before other tasks can run. This is more than a busy leader commits at a time, and
-/// about 50 ms of work.
+/// How many bytes of log entries are applied before other tasks can run. This is more than a busy leader
+/// commits at a time, and about 50 ms of work.
 const APPLIED_AT_ONCE_BYTES: usize = 1 << 20;
 
 /// Ticks between two checks of the free space of the disk.
@@ -72,19 +72,22 @@ pub struct NodeConfig {
     pub election_timeout: Duration,
     /// The log size at which a snapshot is taken and the log is compacted.
     pub snapshot_log_bytes: u64,
-    /// Bytes to keep free on the disk. Below this, the node hands over leadership. If no voter has room, all writes are rejected.
+    /// Bytes to keep free on the disk. Below this, the node hands over leadership. If no voter has room, all
+    /// writes are rejected.
     pub disk_reserve_bytes: u64,
 }
 
 /// A running replica.
 pub struct Running {
-    /// The replica's task. It returns `Ok` after [`Running::shut_down`], or the fatal error that stopped the replica.
+    /// The replica's task. It returns `Ok` after [`Running::shut_down`], or the fatal error that stopped the
+    /// replica.
     pub task: JoinHandle<Result<(), Fatal>>,
     shutdown: oneshot::Sender<()>,
 }
 
 impl Running {
-    /// Requests that the replica hands its leadership over, replies to open calls, and ends. Returns the task to wait for.
+    /// Requests that the replica hands its leadership over, replies to open calls, and ends. Returns the task
+    /// to wait for.
     pub fn shut_down(self) -> JoinHandle<Result<(), Fatal>> {
         // This fails only if the replica has ended already.
         let _ = self.shutdown.send(());
@@ -107,8 +110,8 @@ struct Driver {
     disk: DiskMonitor,
     effects: Effects,
     log_writer: std::thread::JoinHandle<()>,
-    // Keeps the directory locked while the driver may write to it. The snapshot thread may outlive the lock, which is safe
-    // because an unfinished snapshot file is deleted at the next start.
+    // Keeps the directory locked while the driver may write to it. The snapshot thread may outlive the lock,
+    // which is safe because an unfinished snapshot file is deleted at the next start.
     data_dir: Arc<DataDir>,
 }
 
@@ -144,9 +147,11 @@ impl Driver {
         }
     }
 
-    /// Waits for the next event. The timer tick is checked first, so that other events cannot starve it on a busy node.
+    /// Waits for the next event. The timer tick is checked first, so that other events cannot starve it on a
+    /// busy node.
     ///
-    /// `wake::batched` delays a wake-up until the sending thread has run its other ready tasks, so that their items arrive together.
+    /// `wake::batched` delays a wake-up until the sending thread has run its other ready tasks, so that their
+    /// items arrive together.
     async fn wait_for_wakeup(&mut self) -> Wakeup {
         // While the replica cannot accept more calls, leave them in the bounded channel from `ReplicaHandle`.
         let has_room = self.replica.has_room();
@@ -161,7 +166,8 @@ impl Driver {
             Some(event) = self.inbox.peer_events.recv() => Wakeup::Event(Event::Peer(event)),
             // A client has gone, and has left a request or a permit behind.
             Some(abandoned) = wake::batched(self.inbox.abandoned.recv()) => Wakeup::Event(abandoned.into()),
-            // `select!` evaluates this expression even if the branch is disabled, but then never waits for it.
+            // `select!` evaluates this expression even if the branch is disabled, but then never waits for
+            // it.
             () = clock::sleep_until(queue_due_at.unwrap_or_default()), if queue_due_at.is_some() => Wakeup::WaitingQueueDue,
             // Match only if at least one call was received. `recv_many` returns 0 when the channel is closed.
             1.. = wake::batched(self.inbox.calls.recv_many(&mut self.calls, DRAINED_MAX)), if has_room => {
@@ -197,8 +203,8 @@ impl Driver {
         let now = clock::read();
         for (call, mut open) in self.calls.drain(..) {
             if call.wait().is_some() {
-                // Stop counting the call against the limit on open calls: it may wait for an hour, and the waiting queue has its
-                // own bounds.
+                // Stop counting the call against the limit on open calls: it may wait for an hour, and the
+                // waiting queue has its own bounds.
                 open.caller.release_token_place();
             }
             if !open.caller.is_closed() {
@@ -227,8 +233,8 @@ impl Driver {
         }
     }
 
-    /// Does the driver's periodic work: checks the disk space, publishes the status, and serves requests for statistics and
-    /// backups.
+    /// Does the driver's periodic work: checks the disk space, publishes the status, and serves requests for
+    /// statistics and backups.
     fn tick(&mut self) -> Result<(), Fatal> {
         self.ticks += 1;
         // Compare with 1, so that the very first tick checks the disk.
@@ -258,11 +264,12 @@ impl Driver {
     async fn flush(&mut self) -> Result<(), Fatal> {
         let effects = self.replica.flush(clock::read())?;
         self.perform(effects)?;
-        // Yield explicitly: this thread's timers and sockets run only while this task yields, and under load its queues may never
-        // be empty.
+        // Yield explicitly: this thread's timers and sockets run only while this task yields, and under load
+        // its queues may never be empty.
         tokio::task::yield_now().await;
         let now = clock::read();
-        // Apply a long backlog in parts, and yield between them. `apply_all` does the rest, and returns the effects of all parts.
+        // Apply a long backlog in parts, and yield between them. `apply_all` does the rest, and returns the
+        // effects of all parts.
         while self.replica.apply_part(now, APPLIED_AT_ONCE_BYTES)? {
             tokio::task::yield_now().await;
         }
@@ -275,13 +282,15 @@ impl Driver {
         for effect in effects {
             self.effects.perform(effect, self.replica.machine().limiter())?;
         }
-        // Publish the status before the replies, so that a client with a reply never sees a stale leader or stale tokens.
+        // Publish the status before the replies, so that a client with a reply never sees a stale leader or
+        // stale tokens.
         self.effects.publish_urgent_changes(&self.replica, &self.inbox.status);
         self.effects.replies.send();
         Ok(())
     }
 
-    /// Waits for the log writer thread to finish. Afterwards all log writes are on disk, and the data directory is unlocked.
+    /// Waits for the log writer thread to finish. Afterwards all log writes are on disk, and the data
+    /// directory is unlocked.
     fn join_log_writer(self) -> Result<(), Fatal> {
         // This drops the sender of write batches, which makes the thread exit.
         drop(self.effects);
@@ -298,7 +307,8 @@ impl From<Abandoned> for Event<ReplySender> {
     }
 }
 
-/// Waits for the shutdown request. Then clears `shutdown`, because a completed receiver must not be polled again.
+/// Waits for the shutdown request. Then clears `shutdown`, because a completed receiver must not be polled
+/// again.
 async fn shutdown_requested(shutdown: &mut Option<oneshot::Receiver<()>>) -> Wakeup {
     let Some(receiver) = shutdown else { return Wakeup::ShutdownSenderDropped };
     let requested = receiver.await;

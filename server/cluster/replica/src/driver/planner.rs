@@ -1,5 +1,5 @@
-//! The thread that estimates how long a given amount of work would take under the limits. It computes one estimate at a time, so
-//! that estimates take at most one core away from permit requests.
+//! The thread that estimates how long a given amount of work would take under the limits. It computes one
+//! estimate at a time, so that estimates take at most one core away from permit requests.
 
 use std::{
     sync::mpsc::{SyncSender, TrySendError, sync_channel},
@@ -13,10 +13,12 @@ use super::super::{call::ReplicaError, replica::EstimateJob, replies::ReplySende
 /// The maximum number of work estimates queued for the thread. Further requests get an overload error.
 const WAITING_MAX: usize = 32;
 
-/// The retry delay suggested to a client when too many work estimates are queued. Most estimates take a few milliseconds.
+/// The retry delay suggested to a client when too many work estimates are queued. Most estimates take a few
+/// milliseconds.
 const RETRY_AFTER: Nanos = Nanos::from_secs(1);
 
-/// Sends requests for work estimates to the thread that computes them. The thread ends when this value is dropped.
+/// Sends requests for work estimates to the thread that computes them. The thread ends when this value is
+/// dropped.
 pub(super) struct Planner {
     plans: SyncSender<(Box<EstimateJob>, ReplySender)>,
 }

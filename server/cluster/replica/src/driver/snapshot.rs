@@ -1,11 +1,12 @@
-//! Encodes and writes a snapshot in a thread of its own, which throttles itself so that calls are not delayed.
+//! Encodes and writes a snapshot in a thread of its own, which throttles itself so that calls are not
+//! delayed.
 //!
-//! The thread works briefly, and then sleeps for longer. Lowering its priority instead would be harmful: the kernel can preempt a
-//! low-priority thread in the middle of a file system transaction, and every fsync of the log then waits until that thread runs
-//! again.
+//! The thread works briefly, and then sleeps for longer. Lowering its priority instead would be harmful: the
+//! kernel can preempt a low-priority thread in the middle of a file system transaction, and every fsync of
+//! the log then waits until that thread runs again.
 //!
-//! The log keeps growing while the snapshot is written. Once the log is several times its configured size, the thread stops
-//! pausing.
+//! The log keeps growing while the snapshot is written. Once the log is several times its configured size,
+//! the thread stops pausing.
 
 use std::{
     io,
@@ -29,11 +30,12 @@ const PAUSE_FACTOR: u64 = 9;
 /// The minimum work before a pause: 0.1 ms, which is about the cost of sleeping and waking up.
 const WORK_MIN: Nanos = Nanos(100_000);
 
-/// The maximum pause of the snapshot thread. A pause is normally proportional to the duration of the preceding work. On a busy
-/// machine, waiting for a core inflates that duration, so the pause needs a cap.
+/// The maximum pause of the snapshot thread. A pause is normally proportional to the duration of the
+/// preceding work. On a busy machine, waiting for a core inflates that duration, so the pause needs a cap.
 const PAUSE_MAX: Nanos = Nanos::from_millis(5);
 
-/// Starts the snapshot thread, which sends its result to `reports`. The thread does not pause while `is_late` is set.
+/// Starts the snapshot thread, which sends its result to `reports`. The thread does not pause while `is_late`
+/// is set.
 pub(super) fn take(
     machine: Machine,
     files: SnapshotFiles,
@@ -49,7 +51,8 @@ pub(super) fn take(
             Ok(()) => Stored::Snapshot { index },
             Err(fatal) => Stored::Failed(fatal),
         };
-        // This fails only if the node has stopped. The snapshot file is then overwritten or deleted after the next start.
+        // This fails only if the node has stopped. The snapshot file is then overwritten or deleted after the
+        // next start.
         let _ = reports.send(report);
     };
     thread::Builder::new().name("snapshot".to_owned()).spawn(write_snapshot).map(drop)

@@ -29,8 +29,8 @@ use super::{
     planner::Planner,
 };
 
-/// Starts the replica of `data_dir` as a task of the current runtime: reads its log and its snapshot, joins or founds
-/// the cluster, and serves the handle until shutdown is requested.
+/// Starts the replica of `data_dir` as a task of the current runtime: reads its log and its snapshot, joins
+/// or founds the cluster, and serves the handle until shutdown is requested.
 pub fn start(
     config: NodeConfig,
     data_dir: DataDir,
@@ -56,15 +56,16 @@ pub fn start(
     };
     let replica = Replica::new(replica_config, recovered, &slog_drain::logger())?;
 
-    // The log writer thread and the snapshot thread report their finished writes to the driver on this channel.
+    // The log writer thread and the snapshot thread report their finished writes to the driver on this
+    // channel.
     let (reports, stored) = mpsc::unbounded_channel();
     let (batches, log_writer) =
         log_writer::start(journal, reports.clone()).map_err(|e| Fatal::LogWrite(e.to_string()))?;
     let planner = Planner::start().map_err(Fatal::NoThread)?;
     let (shutdown, shutdown_requested) = oneshot::channel();
     let mut ticker = interval(config.election_timeout.div_f64(ELECTION_TICKS as f64));
-    // Do not catch up on missed ticks: after the process was suspended, a burst of ticks would look to Raft as if many election
-    // timeouts had passed.
+    // Do not catch up on missed ticks: after the process was suspended, a burst of ticks would look to Raft
+    // as if many election timeouts had passed.
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let driver = Driver {
         effects: Effects::new(

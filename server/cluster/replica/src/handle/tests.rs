@@ -1,5 +1,5 @@
-//! Tests overload and cancellation at the replica's handle. No replica runs, so calls stay in the inbox until a test takes them.
-//! One access token may have at most `CALLS_OPEN_MAX / 2` unanswered calls.
+//! Tests overload and cancellation at the replica's handle. No replica runs, so calls stay in the inbox until
+//! a test takes them. One access token may have at most `CALLS_OPEN_MAX / 2` unanswered calls.
 
 use futures_util::StreamExt;
 use tollgate_limiter::{Command, TokenId};

@@ -1,15 +1,18 @@
-//! The handshake between two nodes: both state their identity, and neither processes a message before it has checked the
-//! identity of the other. Nothing here does I/O, so the server and the simulator share it.
+//! The handshake between two nodes: both state their identity, and neither processes a message before it has
+//! checked the identity of the other. Nothing here does I/O, so the server and the simulator share it.
 //!
-//! A node whose disk was wiped has forgotten its votes and the entries that it acknowledged. If it took part under its old id, a
-//! quorum could lose acknowledged permits. So the cluster records each member's [incarnation](crate::members::Incarnation). A node that returns with a different incarnation is rejected permanently.
+//! A node whose disk was wiped has forgotten its votes and the entries that it acknowledged. If it took part
+//! under its old id, a quorum could lose acknowledged permits. So the cluster records each member's
+//! [incarnation](crate::members::Incarnation). A node that returns with a different incarnation is rejected
+//! permanently.
 //!
-//! A cluster that is founded again keeps its name, its addresses and often its ids. So each founding has a random identity too,
-//! and nodes of different foundings reject each other. [`PeerRejections`] decides which of them stops.
+//! A cluster that is founded again keeps its name, its addresses and often its ids. So each founding has a
+//! random identity too, and nodes of different foundings reject each other. [`PeerRejections`] decides which
+//! of them stops.
 //!
-//! An unknown caller is *not* rejected. This node may have been down while the caller was added, and may need that very caller to
-//! catch up (Ongaro, "Consensus: Bridging Theory and Practice", 4.1: servers accept requests from servers that are not in their
-//! configuration).
+//! An unknown caller is *not* rejected. This node may have been down while the caller was added, and may need
+//! that very caller to catch up (Ongaro, "Consensus: Bridging Theory and Practice", 4.1: servers accept
+//! requests from servers that are not in their configuration).
 
 mod rejections;
 
@@ -124,8 +127,8 @@ impl Mismatch {
         }
     }
 
-    /// Returns the node that the error is about. If the two nodes belong to different clusters, this is the node that received
-    /// the connection.
+    /// Returns the node that the error is about. If the two nodes belong to different clusters, this is the
+    /// node that received the connection.
     pub fn node(&self) -> NodeId {
         match *self {
             Mismatch::ForeignCluster { node, .. }
@@ -175,17 +178,20 @@ fn check_founding(
         (Some(own), Some(other)) if own != other => {
             Err(Mismatch::OtherFounding { node: this.node, is_stale: own < other })
         }
-        // The connecting node has no cluster identity: its disk is new, or was last used by version 0.3.0 or earlier. But it
-        // expected this node to have a different data directory, which shows that it belongs to another cluster.
+        // The connecting node has no cluster identity: its disk is new, or was last used by version 0.3.0 or
+        // earlier. But it expected this node to have a different data directory, which shows that it belongs
+        // to another cluster.
         (Some(_), None) if addressee.expects_another_disk(this) => {
             Err(Mismatch::OtherFounding { node: this.node, is_stale: false })
         }
-        // This node has only ever run alone, so it cannot have missed the addition of a member. Any other node that connects
-        // therefore belongs to another cluster, even if this node has no cluster identity to compare yet.
+        // This node has only ever run alone, so it cannot have missed the addition of a member. Any other
+        // node that connects therefore belongs to another cluster, even if this node has no cluster identity
+        // to compare yet.
         _ if has_only_run_alone && caller.node != this.node => {
             Err(Mismatch::OtherFounding { node: this.node, is_stale: true })
         }
-        // The caller's cluster knows this node with another disk, and this node knows no cluster identity: it has lost its data.
+        // The caller's cluster knows this node with another disk, and this node knows no cluster identity: it
+        // has lost its data.
         (None, Some(_)) if addressee.expects_another_disk(this) => {
             Err(Mismatch::WipedData { node: this.node })
         }
@@ -215,7 +221,8 @@ pub fn accept(
     check_member(members, response)
 }
 
-/// Rejects a node that does not support the log version in effect, because it could not apply the entries that it receives.
+/// Rejects a node that does not support the log version in effect, because it could not apply the entries
+/// that it receives.
 pub fn check_log_version(in_force: LogVersion, node: &Introduction) -> Result<(), Mismatch> {
     if node.log_version < in_force {
         return Err(Mismatch::OutdatedNode { node: node.node, known: node.log_version, in_force });
@@ -223,7 +230,8 @@ pub fn check_log_version(in_force: LogVersion, node: &Introduction) -> Result<()
     Ok(())
 }
 
-/// Rejects a node that was removed, or whose data directory differs from the directory that the cluster recorded for it.
+/// Rejects a node that was removed, or whose data directory differs from the directory that the cluster
+/// recorded for it.
 fn check_member(members: &Members, node: &Introduction) -> Result<(), Mismatch> {
     if members.removed.contains(&node.node) {
         return Err(Mismatch::RemovedNode { node: node.node });

@@ -1,7 +1,7 @@
 //! Decides whether a node stops because its peers reject it.
 //!
-//! One rejection is not enough, because the rejecting peer may itself have the wrong disk. A node stops only if
-//! a majority of the cluster's members, and at least two, reject it at the same time.
+//! One rejection is not enough, because the rejecting peer may itself have the wrong disk. A node stops only
+//! if a majority of the cluster's members, and at least two, reject it at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +47,8 @@ pub enum Expelled {
 }
 
 impl Expelled {
-    /// Interprets a peer's rejection, given its [reason](super::Mismatch::reason) and [node](super::Mismatch::node). Returns
-    /// `None` if the rejection gives this node no reason to stop.
+    /// Interprets a peer's rejection, given its [reason](super::Mismatch::reason) and
+    /// [node](super::Mismatch::node). Returns `None` if the rejection gives this node no reason to stop.
     pub fn of(reason: &str, node: NodeId, this: &Identity) -> Option<Expelled> {
         match reason {
             "FOREIGN_CLUSTER" => Some(Expelled::Foreign { cluster: this.cluster.clone() }),
@@ -66,8 +66,8 @@ impl Expelled {
 pub struct PeerRejections(BTreeMap<String, Expelled>);
 
 impl PeerRejections {
-    /// Records that the peer at `address` rejected this node's handshake. `peer_founding` identifies that peer's cluster.
-    /// Returns a reason if this node must now stop.
+    /// Records that the peer at `address` rejected this node's handshake. `peer_founding` identifies that
+    /// peer's cluster. Returns a reason if this node must now stop.
     pub fn add(
         &mut self,
         address: &str,
@@ -78,15 +78,15 @@ impl PeerRejections {
         if seeded_bug!("one-word-expels") {
             return Some(reason);
         }
-        // Ignore a peer whose cluster was created before this node's cluster, because that peer has the outdated disk. An unknown
-        // identity (`None`) compares as the earliest.
+        // Ignore a peer whose cluster was created before this node's cluster, because that peer has the
+        // outdated disk. An unknown identity (`None`) compares as the earliest.
         if peer_founding < members.founding {
             self.withdraw(address);
             return None;
         }
         self.0.insert(address.to_owned(), reason.clone());
-        // Compute the majority from the members' addresses, not their ids: while a new member replaces an old member, both have
-        // the same address.
+        // Compute the majority from the members' addresses, not their ids: while a new member replaces an old
+        // member, both have the same address.
         let addresses: BTreeSet<_> = members.by_id.values().map(|member| &member.peer_address).collect();
         // Only rejections by members count. A joining node knows no members yet, and so counts every peer.
         self.0.retain(|peer, _| addresses.is_empty() || addresses.contains(peer));
@@ -95,15 +95,17 @@ impl PeerRejections {
         if rejecting_peers >= 2 && is_majority { Some(reason) } else { None }
     }
 
-    /// Forgets that the peer at `address` rejected this node. Called when that peer accepts this node, becomes unreachable, or
-    /// gives an unrelated reason.
+    /// Forgets that the peer at `address` rejected this node. Called when that peer accepts this node,
+    /// becomes unreachable, or gives an unrelated reason.
     pub fn withdraw(&mut self, address: &str) {
         self.0.remove(address);
     }
 
-    /// Whether this node must not send Raft messages, because its disk is empty and a peer says that it once had another disk.
+    /// Whether this node must not send Raft messages, because its disk is empty and a peer says that it once
+    /// had another disk.
     ///
-    /// Without this rule, two wiped nodes of a three-node cluster with configured ids would found a second cluster.
+    /// Without this rule, two wiped nodes of a three-node cluster with configured ids would found a second
+    /// cluster.
     pub fn must_withhold_raft_messages(&self, applied_index: u64) -> bool {
         let is_disk_empty = applied_index <= FOUNDING_INDEX;
         is_disk_empty && self.0.values().any(|reason| matches!(reason, Expelled::Wiped(_)))

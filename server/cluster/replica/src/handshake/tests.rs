@@ -19,8 +19,9 @@ struct Node {
     members: Members,
 }
 
-/// Creates node `id`, which knows the members 1 to 3 and the removed member 9. Each data directory is identified by `disks` plus
-/// its node's id, so nodes with different `disks` disagree about every member's directory.
+/// Creates node `id`, which knows the members 1 to 3 and the removed member 9. Each data directory is
+/// identified by `disks` plus its node's id, so nodes with different `disks` disagree about every member's
+/// directory.
 fn node(id: NodeId, disks: Incarnation, founding: Option<Founding>) -> Node {
     let member = |id| Member {
         id,
@@ -56,7 +57,8 @@ impl Node {
         admit(&other.identity, &other.members, &self.introduction(), addressee)
     }
 
-    /// Calls the other nodes, which must all reject this node. Returns the reason if this node then has to stop.
+    /// Calls the other nodes, which must all reject this node. Returns the reason if this node then has to
+    /// stop.
     fn stop_reason_after_dialing(&self, others: &[Node]) -> Option<Expelled> {
         let mut rejections = PeerRejections::default();
         others.iter().find_map(|other| {

@@ -1,6 +1,8 @@
-//! Receives each new call. Any node answers a few kinds of call. The others go to the [`Leader`](super::leader::Leader), or are rejected if this node does not lead.
+//! Receives each new call. Any node answers a few kinds of call. The others go to the
+//! [`Leader`](super::leader::Leader), or are rejected if this node does not lead.
 //!
-//! A call may arrive inside two wrappers: `OfActor` names its sender for the audit log, and `OfToken` names its access token.
+//! A call may arrive inside two wrappers: `OfActor` names its sender for the audit log, and `OfToken` names
+//! its access token.
 
 use tollgate_limiter::{CommandError, FeedbackRules, WallTime, seeded_bug};
 use tollgate_runtime::clock::ClockReading;
@@ -38,15 +40,17 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Answers the queries whose names end in `Here`, which any node may answer. Returns `None` if the call needs the leader.
+    /// Answers the queries whose names end in `Here`, which any node may answer. Returns `None` if the call
+    /// needs the leader.
     fn answer_locally(&self, call: &Call, now: ClockReading) -> Option<Reply> {
         let Call::Query(query) = call else { return None };
         match query {
             Query::ClusterHere => {
                 Some(Reply::Cluster(Box::new(self.node.view_with_clocks(self.role(), now))))
             }
-            // If this node does not know the permit, let the leader answer, because this node may not have applied the grant yet.
-            // Returning default feedback rules instead would make nodes interpret the same vendor response differently.
+            // If this node does not know the permit, let the leader answer, because this node may not have
+            // applied the grant yet. Returning default feedback rules instead would make nodes interpret the
+            // same vendor response differently.
             Query::FeedbackRulesHere(target) => {
                 let rules = match self.node.releases.feedback_rules(target, self.node.machine.limiter()) {
                     Some(rules) => rules,
@@ -59,7 +63,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Authorises a `Call::CountWork`, passes its counts of failed tasks and batched records to this node's metrics, and replies. Nothing is written to the log.
+    /// Authorises a `Call::CountWork`, passes its counts of failed tasks and batched records to this node's
+    /// metrics, and replies. Nothing is written to the log.
     fn count_work(&mut self, call: Call, caller: C, now: WallTime) {
         let call = match call {
             Call::OfToken { token, call } => match self.node.access().authorise(token, *call, now) {
@@ -77,11 +82,13 @@ impl<C> Replica<C> {
         }
     }
 
-    /// This node's state may be outdated, so it reports the resource as missing only once a quorum confirms that it is the leader.
+    /// This node's state may be outdated, so it reports the resource as missing only once a quorum confirms
+    /// that it is the leader.
     fn refuse_work_for_unknown_resource(&mut self, caller: C) {
         match &mut self.leader {
             Some(leader) if leader.is_established() => {
-                // The limiter's errors travel inside a `Reply`. The outer `Result` is only for the replica's own errors.
+                // The limiter's errors travel inside a `Reply`. The outer `Result` is only for the replica's
+                // own errors.
                 let not_found: Reply = Err(CommandError::ResourceNotFound).into();
                 leader.reject_once_confirmed(Box::new(Ok(not_found)), caller);
             }

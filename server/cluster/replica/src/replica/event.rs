@@ -49,7 +49,8 @@ pub enum Event<C> {
 pub enum Effect<C> {
     /// Send a Raft message to `message.to`.
     Send(Message),
-    /// Send a snapshot to `message.to`. The message holds only the metadata, and the data is read from the snapshot file.
+    /// Send a snapshot to `message.to`. The message holds only the metadata, and the data is read from the
+    /// snapshot file.
     SendSnapshot {
         /// A `MsgSnapshot`.
         message: Message,
@@ -58,7 +59,8 @@ pub enum Effect<C> {
     },
     /// Make this batch durable, after the batches before it, and report it as [`Event::Persisted`].
     Write(WriteBatch),
-    /// Encode and store this copy of the replicated state in the background, and report it as [`Event::SnapshotSaved`].
+    /// Encode and store this copy of the replicated state in the background, and report it as
+    /// [`Event::SnapshotSaved`].
     TakeSnapshot(Box<Machine>),
     /// Compute a work estimate in the background, and send it as the reply.
     Plan {
@@ -89,8 +91,8 @@ pub enum Effect<C> {
         /// Whether this node's free disk space is below its reserve.
         disk_is_low: bool,
     },
-    /// Forward a permit that never reached its client to the leader, so that the leader can free it. Used when this node is not
-    /// the leader.
+    /// Forward a permit that never reached its client to the leader, so that the leader can free it. Used
+    /// when this node is not the leader.
     GiveBack(PermitId),
     /// The members have changed.
     Members(Arc<Members>),
@@ -98,8 +100,8 @@ pub enum Effect<C> {
     Stopped,
 }
 
-/// The inputs of an estimate of how long some work will take. Its copy of the limiter is cheap, because it shares unchanged data
-/// with the original.
+/// The inputs of an estimate of how long some work will take. Its copy of the limiter is cheap, because it
+/// shares unchanged data with the original.
 #[derive(Debug)]
 pub struct EstimateJob {
     pub(super) limiter: Limiter,
@@ -141,8 +143,8 @@ pub enum CallSubject {
 }
 
 impl CallSubject {
-    /// Returns the resource that a result refers to. Index 0 is the request's own resource, and higher indexes are its
-    /// alternatives.
+    /// Returns the resource that a result refers to. Index 0 is the request's own resource, and higher
+    /// indexes are its alternatives.
     pub fn resource(&self, alternative: u32) -> Option<&ResourceName> {
         let CallSubject::Acquire(acquire) = self else { return None };
         acquire.resources().nth(usize::try_from(alternative).ok()?)

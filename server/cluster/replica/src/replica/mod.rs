@@ -1,10 +1,12 @@
 //! One node's part of the Raft group. It handles events and returns effects.
 //!
-//! The replica is synchronous and reads no clock, so both the driver of a real node and the simulator can run it. Each event is
-//! handled immediately. [`Replica::flush`] then packs the queued commands into one log entry, and returns the messages and
-//! writes. [`Replica::apply_all`] applies the committed entries, and returns the replies and other effects.
+//! The replica is synchronous and reads no clock, so both the driver of a real node and the simulator can run
+//! it. Each event is handled immediately. [`Replica::flush`] then packs the queued commands into one log
+//! entry, and returns the messages and writes. [`Replica::apply_all`] applies the committed entries, and
+//! returns the replies and other effects.
 //!
-//! A [`Replica`] is a [`Node`] and, while that node leads, a [`Leader`]. Each entry point checks once whether there is a leader, and lends the node to it. Each of these modules uses only those below it:
+//! A [`Replica`] is a [`Node`] and, while that node leads, a [`Leader`]. Each entry point checks once whether
+//! there is a leader, and lends the node to it. Each of these modules uses only those below it:
 //!
 //! * [`calls`] receives new calls, [`role`] begins and ends the leader, and [`status`] describes the replica.
 //! * [`leader`]: decides calls, proposes entries and replies.
@@ -14,7 +16,8 @@
 //!
 //! # Guarantees
 //!
-//! **Invariant:** a definite rejection, such as [`NotLeader`](crate::call::ReplicaError::NotLeader), is returned only for a call that cannot take effect.
+//! **Invariant:** a definite rejection, such as [`NotLeader`](crate::call::ReplicaError::NotLeader), is
+//! returned only for a call that cannot take effect.
 //!
 //! **Invariant:** a leader replies to no call before it has applied the first entry of its own term.
 
@@ -48,7 +51,8 @@ use crate::{
 /// How long a tick is, unless the election timeout is configured.
 pub const TICK: Nanos = Nanos::from_millis(50);
 
-/// The minimum ticks without a leader before a node starts an election. The actual timeout is random, up to twice this number.
+/// The minimum ticks without a leader before a node starts an election. The actual timeout is random, up to
+/// twice this number.
 pub const ELECTION_TICKS: usize = 10;
 
 /// The maximum bytes of log entries in one message. A larger entry is sent alone.
@@ -63,11 +67,14 @@ pub struct ReplicaConfig {
     pub incarnation: Incarnation,
     /// The log size at which a snapshot is taken and the log is compacted.
     pub snapshot_log_bytes: u64,
-    /// The highest log version that this node supports. It is [`LogVersion::LATEST`], except in simulations of older versions.
+    /// The highest log version that this node supports. It is [`LogVersion::LATEST`], except in simulations
+    /// of older versions.
     pub log_version: LogVersion,
-    /// The maximum bytes of log entries in one message. A larger entry is sent alone. Real nodes use [`MESSAGE_BYTES`].
+    /// The maximum bytes of log entries in one message. A larger entry is sent alone. Real nodes use
+    /// [`MESSAGE_BYTES`].
     pub message_bytes: u64,
-    /// If set, election timeouts are derived from this seed, the node id and the term. Otherwise they are random.
+    /// If set, election timeouts are derived from this seed, the node id and the term. Otherwise they are
+    /// random.
     pub seed: Option<u64>,
 }
 
@@ -88,8 +95,8 @@ impl<C> Replica<C> {
         Ok(Replica { node: Node::new(config, recovered, logger)?, leader: None })
     }
 
-    /// Registers a callback for every entry that this node applies from now on. Installing a snapshot does not call it, so
-    /// indexes can have gaps.
+    /// Registers a callback for every entry that this node applies from now on. Installing a snapshot does
+    /// not call it, so indexes can have gaps.
     pub fn observe_applied(&mut self, apply_observer: ApplyObserver) {
         self.node.monitor.apply_observer = Some(apply_observer);
     }
@@ -114,8 +121,8 @@ impl<C> Replica<C> {
 
     /// Proposes the queued commands, and returns the messages to send and the writes to start.
     ///
-    /// Call [`Replica::apply_all`] next. The two steps are separate so that the peers and the disk can work while this node
-    /// applies committed entries.
+    /// Call [`Replica::apply_all`] next. The two steps are separate so that the peers and the disk can work
+    /// while this node applies committed entries.
     pub fn flush(&mut self, now: ClockReading) -> Result<Vec<Effect<C>>, Fatal> {
         debug_assert!(self.node.committed.is_empty(), "committed entries must be applied first");
         if let Some(leader) = &mut self.leader {
@@ -129,11 +136,11 @@ impl<C> Replica<C> {
         Ok(std::mem::take(&mut self.node.effects))
     }
 
-    /// Applies roughly the next `bytes` bytes of committed log entries, but only if more entries remain after them. Returns
-    /// whether it applied any.
+    /// Applies roughly the next `bytes` bytes of committed log entries, but only if more entries remain after
+    /// them. Returns whether it applied any.
     ///
-    /// A starting node may need seconds to apply its log, and uses this to answer liveness checks in between. Do not handle any
-    /// event until [`Replica::apply_all`] has applied the rest.
+    /// A starting node may need seconds to apply its log, and uses this to answer liveness checks in between.
+    /// Do not handle any event until [`Replica::apply_all`] has applied the rest.
     pub fn apply_part(&mut self, now: ClockReading, bytes: usize) -> Result<bool, Fatal> {
         // The part ends with the entry at which the sizes add up to `bytes`.
         let mut bytes_left = bytes;
@@ -148,7 +155,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// The second half of [`Replica::flush`]: applies the committed log entries, and returns the effects, mostly replies.
+    /// The second half of [`Replica::flush`]: applies the committed log entries, and returns the effects,
+    /// mostly replies.
     pub fn apply_all(&mut self, now: ClockReading) -> Result<Vec<Effect<C>>, Fatal> {
         while self.apply_committed(self.node.committed.len(), now)? {
             // An applied log entry may have changed the configuration.
@@ -168,7 +176,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Frees a permit whose client disconnected before receiving it. A node that does not lead forwards the permit to the leader.
+    /// Frees a permit whose client disconnected before receiving it. A node that does not lead forwards the
+    /// permit to the leader.
     fn give_back(&mut self, permit: PermitId) {
         match &mut self.leader {
             Some(leader) => leader.give_back(permit),

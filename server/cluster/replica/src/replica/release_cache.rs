@@ -1,7 +1,8 @@
-//! Remembers recently released permits, so that a client that retries a release after a lost reply gets the original reply.
+//! Remembers recently released permits, so that a client that retries a release after a lost reply gets the
+//! original reply.
 //!
-//! This cache is not part of the replicated state. Each replica fills it from the entries that it applies, and snapshots do not
-//! contain it. It changes the reply that a caller gets, but never the decision.
+//! This cache is not part of the replicated state. Each replica fills it from the entries that it applies,
+//! and snapshots do not contain it. It changes the reply that a caller gets, but never the decision.
 
 use tollgate_limiter::{
     CallTarget, Command, CommandError, CommandOutcome, CommandResult, FeedbackRules, Holder, Label, Limiter,
@@ -10,8 +11,8 @@ use tollgate_limiter::{
 
 use crate::entry::Entry;
 
-/// The capacity of the cache of released permits. The cache is indexed by permit id modulo this number, so newer permits
-/// overwrite older permits. At the highest measured rates, a permit stays for 6 s.
+/// The capacity of the cache of released permits. The cache is indexed by permit id modulo this number, so
+/// newer permits overwrite older permits. At the highest measured rates, a permit stays for 6 s.
 const CAPACITY: u64 = 1 << 17;
 
 /// A cache of recently released permits.
@@ -27,13 +28,14 @@ struct RecentRelease {
     held_for: Nanos,
     /// What the resource's retry budget said about the call.
     retries: Retries,
-    /// The permit's resource, consumer and team, which are needed to interpret feedback, count calls and check tokens.
+    /// The permit's resource, consumer and team, which are needed to interpret feedback, count calls and
+    /// check tokens.
     holder: Option<Holder>,
 }
 
 impl ReleaseCache {
-    /// Returns the holder of each permit that `entry` releases, with the position of the command. Call this before applying the
-    /// log entry, which removes the permits.
+    /// Returns the holder of each permit that `entry` releases, with the position of the command. Call this
+    /// before applying the log entry, which removes the permits.
     pub(super) fn holders(entry: &Entry, limiter: &Limiter) -> Vec<(usize, Holder)> {
         let mut holders = Vec::new();
         for (position, command) in entry.commands.iter().enumerate() {
@@ -46,7 +48,8 @@ impl ReleaseCache {
         holders
     }
 
-    /// Records the releases of a log entry that was applied. `holders` is what `ReleaseCache::holders` returned for it.
+    /// Records the releases of a log entry that was applied. `holders` is what `ReleaseCache::holders`
+    /// returned for it.
     pub(super) fn record(&mut self, entry: &Entry, results: &[CommandResult], holders: Vec<(usize, Holder)>) {
         let mut holders = holders.into_iter().peekable();
         for (position, (command, result)) in entry.commands.iter().zip(results).enumerate() {
@@ -67,7 +70,8 @@ impl ReleaseCache {
         }
     }
 
-    /// Returns the result for a retried release: the original result if the permit was recently released, and otherwise `result`.
+    /// Returns the result for a retried release: the original result if the permit was recently released, and
+    /// otherwise `result`.
     pub(super) fn result_for_retry(&self, permit: PermitId, result: CommandResult) -> CommandResult {
         match (&result, self.find(permit)) {
             (Err(CommandError::PermitEnded), Some(released)) => {
@@ -82,7 +86,8 @@ impl ReleaseCache {
         if let Some(rules) = limiter.feedback_rules(called) {
             return Some(rules.clone());
         }
-        // The limiter does not know the target. If it is a released permit, use the rules of its resource, without an API key.
+        // The limiter does not know the target. If it is a released permit, use the rules of its resource,
+        // without an API key.
         let CallTarget::Permit(permit) = called else { return None };
         let resource = self.holder(*permit)?.resource.clone();
         limiter.feedback_rules(&CallTarget::Resource { resource, key: Label::default() }).cloned()

@@ -1,4 +1,5 @@
-//! Changes of a replica's role: the [`Leader`] begins and ends, a transfer of leadership completes, and the node shuts down.
+//! Changes of a replica's role: the [`Leader`] begins and ends, a transfer of leadership completes, and the
+//! node shuts down.
 
 use raft::{INVALID_ID, StateRole};
 use tollgate_limiter::seeded_bug;
@@ -23,7 +24,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Creates the [`Leader`] when this node has won an election, and ends it when the node has lost leadership. Call this after every step that can change Raft's role.
+    /// Creates the [`Leader`] when this node has won an election, and ends it when the node has lost
+    /// leadership. Call this after every step that can change Raft's role.
     pub(super) fn update_role(&mut self, now: ClockReading) {
         let leads = self.node.raw.raft.state == StateRole::Leader;
         let term = self.node.raw.raft.term;

@@ -19,14 +19,14 @@ impl<C> Replica<C> {
         !self.node.committed.is_empty()
     }
 
-    /// Whether the leader's command queue has room for more calls. Otherwise they should stay in the channel from
-    /// `ReplicaHandle`.
+    /// Whether the leader's command queue has room for more calls. Otherwise they should stay in the channel
+    /// from `ReplicaHandle`.
     pub fn has_room(&self) -> bool {
         self.leader.as_ref().is_none_or(Leader::has_room)
     }
 
-    /// The latest time, by this node's monotonic clock, at which to call [`Replica::flush`], because a waiting request may become
-    /// grantable or time out then.
+    /// The latest time, by this node's monotonic clock, at which to call [`Replica::flush`], because a
+    /// waiting request may become grantable or time out then.
     pub fn next_wake(&self) -> Option<Nanos> {
         self.leader.as_ref().and_then(Leader::next_wake)
     }
@@ -80,7 +80,8 @@ impl<C> Replica<C> {
         self.node.raw.store().start().snapshot_index
     }
 
-    /// Whether the log has grown so much since the last snapshot that the next snapshot must be written at full speed.
+    /// Whether the log has grown so much since the last snapshot that the next snapshot must be written at
+    /// full speed.
     pub fn snapshot_is_late(&self) -> bool {
         self.node.snapshot_is_late()
     }

@@ -7,7 +7,8 @@ use super::{ReplyResult, ReplySender};
 /// Replies on their way to their callers, grouped by the runtime on which the callers wait.
 #[derive(Default)]
 pub struct Delivery {
-    /// The replies, grouped by Tokio runtime. A linear search is fast enough, because a node has few runtimes.
+    /// The replies, grouped by Tokio runtime. A linear search is fast enough, because a node has few
+    /// runtimes.
     by_runtime: Vec<(Handle, Vec<(ReplySender, ReplyResult)>)>,
 }
 
@@ -23,7 +24,8 @@ impl Delivery {
         }
     }
 
-    /// Spawns one task per runtime to deliver its replies. That task gives back the permits of callers that have stopped waiting.
+    /// Spawns one task per runtime to deliver its replies. That task gives back the permits of callers that
+    /// have stopped waiting.
     pub fn send(&mut self) {
         for (runtime, replies) in &mut self.by_runtime {
             if !replies.is_empty() {

@@ -1,5 +1,5 @@
-//! Tests the channel that carries the replies to a batch of calls. The *handler* is the component that answers
-//! the calls, such as the replica.
+//! Tests the channel that carries the replies to a batch of calls. The *handler* is the component that
+//! answers the calls, such as the replica.
 
 use std::future::poll_fn;
 
@@ -85,8 +85,8 @@ fn permits_come_before_the_last_reply() -> bool {
     replies.next().now_or_never() == Some(Some(vec![(0, grant_of_permit(1)), (2, grant_of_permit(3))]))
 }
 
-/// Also enables a deliberate bug that holds replies back, to prove that this test detects it. The simulator, which checks most
-/// such bugs, sends no batches.
+/// Also enables a deliberate bug that holds replies back, to prove that this test detects it. The simulator,
+/// which checks most such bugs, sends no batches.
 #[test]
 fn a_waiting_call_does_not_delay_the_other_replies_of_its_batch() {
     assert!(permits_come_before_the_last_reply());

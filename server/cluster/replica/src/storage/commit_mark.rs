@@ -1,9 +1,9 @@
 //! A second record of how long the log is, to detect lost entries.
 //!
-//! A log whose end was torn by a crash is truncated at the tear. Damage to a record in the log's last file looks the same, but
-//! truncating there would lose acknowledged entries. So a small file beside the log periodically records the index of an entry
-//! that is committed and durable. Committed entries never disappear, so a log that ends before that index has lost data, and the
-//! node must not vote with it.
+//! A log whose end was torn by a crash is truncated at the tear. Damage to a record in the log's last file
+//! looks the same, but truncating there would lose acknowledged entries. So a small file beside the log
+//! periodically records the index of an entry that is committed and durable. Committed entries never
+//! disappear, so a log that ends before that index has lost data, and the node must not vote with it.
 //!
 //! The file is only a hint. It is not synced, and it is ignored with a warning if it cannot be read.
 
@@ -11,7 +11,8 @@ use std::{fs, io, path::PathBuf};
 
 use tollgate_limiter::Nanos;
 
-/// The minimum interval between two writes of the commit index file. The recorded index can be out of date by this long.
+/// The minimum interval between two writes of the commit index file. The recorded index can be out of date by
+/// this long.
 const INTERVAL: Nanos = Nanos::from_secs(1);
 
 /// The file that records the commit index, and the time of its last write.
@@ -37,7 +38,8 @@ impl CommitMark {
         }
     }
 
-    /// Records that entries up to `commit` are committed and durable. Writes the file at most once per `INTERVAL`.
+    /// Records that entries up to `commit` are committed and durable. Writes the file at most once per
+    /// `INTERVAL`.
     pub fn advance(&mut self, commit: u64, now: Nanos) -> io::Result<()> {
         let is_due = self.written.is_none_or(|(last_commit, written_at)| {
             commit > last_commit && now.0 >= written_at.0 + INTERVAL.0

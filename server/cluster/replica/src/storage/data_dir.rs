@@ -1,8 +1,8 @@
 //! A node's data directory: created once, for one node of one cluster, and used by one process at a time.
 //!
-//! [`DataDir::open`] locks the directory, and checks that its identity file names the expected cluster and node. A node without
-//! a configured id gets its id later, through [`DataDir::admit`]. After the first write to the log, [`DataDir::begin`] leaves a
-//! marker file, so that a lost log is never mistaken for a new log.
+//! [`DataDir::open`] locks the directory, and checks that its identity file names the expected cluster and
+//! node. A node without a configured id gets its id later, through [`DataDir::admit`]. After the first write
+//! to the log, [`DataDir::begin`] leaves a marker file, so that a lost log is never mistaken for a new log.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
@@ -32,12 +32,14 @@ const LOCK: &str = "lock";
 
 /// The file in which `tollgate up` keeps the administrator's token that it has created.
 pub const ADMINISTRATOR_TOKEN: &str = "administrator.token";
-/// An empty marker file, created after the first write to the log. If it exists and the log is empty, the log was lost.
+/// An empty marker file, created after the first write to the log. If it exists and the log is empty, the log
+/// was lost.
 const BEGUN: &str = "begun";
-/// The file that stores [`Admission::founders`], in case the node crashes after taking its id and before writing its log.
+/// The file that stores [`Admission::founders`], in case the node crashes after taking its id and before
+/// writing its log.
 const FOUNDERS: &str = "founders";
-/// An empty marker file that stops the directory's incarnation from changing at restarts. It is created once a new cluster may
-/// count on this node as a founder. See [`persist_incarnation`].
+/// An empty marker file that stops the directory's incarnation from changing at restarts. It is created once
+/// a new cluster may count on this node as a founder. See [`persist_incarnation`].
 const CONFIRMED: &str = "confirmed";
 
 /// The placeholder id of a directory whose node has no id yet.
@@ -65,8 +67,9 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory of `node` in `cluster`, and creates it with mode 0700 if it does not exist. If `node` is `None`, any
-    /// node's directory is accepted, and a new directory has no id until it is [admitted](DataDir::admit).
+    /// Opens the directory of `node` in `cluster`, and creates it with mode 0700 if it does not exist. If
+    /// `node` is `None`, any node's directory is accepted, and a new directory has no id until it is
+    /// [admitted](DataDir::admit).
     pub fn open(
         path: &Path,
         cluster: &str,
@@ -74,8 +77,8 @@ impl DataDir {
     ) -> Result<DataDir, DataDirError> {
         let node = node.into();
         match create_private_dir(path) {
-            // A mounted volume may belong to another user, so that its mode cannot be changed. Creating the first file shows
-            // whether it is writable.
+            // A mounted volume may belong to another user, so that its mode cannot be changed. Creating the
+            // first file shows whether it is writable.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.is_dir() => {}
             result => result.map_err(io_error(path))?,
         }
@@ -100,8 +103,8 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Durably assigns a node id to a directory that has none. The list of founding members is written first, so a crash never
-    /// leaves an id without that list.
+    /// Durably assigns a node id to a directory that has none. The list of founding members is written first,
+    /// so a crash never leaves an id without that list.
     pub fn admit(&mut self, admission: &Admission) -> Result<(), DataDirError> {
         debug_assert_eq!(self.identity.node, NO_ID, "a directory has one id for ever");
         self.remove_log_and_snapshots()?;
@@ -116,8 +119,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Discards the directory's node id, so that the node can join `cluster` as a new member. The old log is removed when the
-    /// node gets its next id.
+    /// Discards the directory's node id, so that the node can join `cluster` as a new member. The old log is
+    /// removed when the node gets its next id.
     pub fn reset(&mut self, cluster: &str) -> Result<(), DataDirError> {
         let confirmed = self.path.join(CONFIRMED);
         ignore_not_found(fs::remove_file(&confirmed)).map_err(io_error(&confirmed))?;
@@ -146,8 +149,8 @@ impl DataDir {
         }
     }
 
-    /// Creates a directory at `path` with the identity of `original`, for reading copies of the original's files. No node may run
-    /// on the copy.
+    /// Creates a directory at `path` with the identity of `original`, for reading copies of the original's
+    /// files. No node may run on the copy.
     pub(crate) fn copy(original: &Path, path: &Path) -> Result<DataDir, DataDirError> {
         let identity_path = original.join(IDENTITY);
         let text = fs::read_to_string(&identity_path).map_err(io_error(&identity_path))?;
@@ -197,7 +200,8 @@ pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
     path.ancestors().skip(1).take(missing_levels).try_for_each(sync_directory)
 }
 
-/// Atomically writes a file that only its owner can read. A crash leaves either the complete old file or the complete new file.
+/// Atomically writes a file that only its owner can read. A crash leaves either the complete old file or the
+/// complete new file.
 pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write_atomically_with(path, |file| file.write_all(bytes))
 }
@@ -262,7 +266,8 @@ fn load_or_create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<I
     };
     let found = IdentityFile::parse(&text, path, &identity_path)?;
     if found.node == NO_ID && !path.join(CONFIRMED).exists() {
-        // Choose a new random incarnation, because a directory without a node id may be a copy from a machine image.
+        // Choose a new random incarnation, because a directory without a node id may be a copy from a machine
+        // image.
         return write_new_identity(path, &found.cluster, NO_ID);
     }
     Ok(found)
@@ -272,7 +277,8 @@ fn load_or_create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<I
 fn create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<Identity, DataDirError> {
     for entry in fs::read_dir(path).map_err(io_error(path))? {
         let name = entry.map_err(io_error(path))?.file_name();
-        // An interrupted creation leaves the lock and `identity.tmp` behind, and a new ext4 volume contains `lost+found`.
+        // An interrupted creation leaves the lock and `identity.tmp` behind, and a new ext4 volume contains
+        // `lost+found`.
         if ![LOCK, ADMINISTRATOR_TOKEN, "identity.tmp", "lost+found"].iter().any(|own| name == *own) {
             return Err(DataDirError::NotOurs { path: path.into(), identity: IDENTITY });
         }
@@ -310,7 +316,8 @@ struct IdentityFile {
     incarnation: String,
 }
 
-/// Only the `format` field of the identity file. It is parsed first, because a newer format may have other fields.
+/// Only the `format` field of the identity file. It is parsed first, because a newer format may have other
+/// fields.
 #[derive(Deserialize)]
 struct FormatOnly {
     format: u32,

@@ -1,10 +1,10 @@
 //! The journal on the disk, in TiKV's raft-engine, with the snapshots beside it.
 //!
-//! raft-engine truncates a torn batch at the end of its last file, which is safe because such a batch was never acknowledged. It
-//! rejects a bad batch in any other file, and reading all entries at startup finds damaged entries. However, it cannot
-//! distinguish a torn end from a damaged batch frame in the *last* file, and the log then ends early. Two checks detect this: a
-//! second record of the log's length ([`CommitMark`]), and the leader's knowledge of what this node acknowledged
-//! ([`Fatal::LostEntries`]).
+//! raft-engine truncates a torn batch at the end of its last file, which is safe because such a batch was
+//! never acknowledged. It rejects a bad batch in any other file, and reading all entries at startup finds
+//! damaged entries. However, it cannot distinguish a torn end from a damaged batch frame in the *last* file,
+//! and the log then ends early. Two checks detect this: a second record of the log's length ([`CommitMark`]),
+//! and the leader's knowledge of what this node acknowledged ([`Fatal::LostEntries`]).
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -32,7 +32,8 @@ const COMMIT_MARK: &str = "committed";
 /// The target size of one log file. Disk space is freed in whole files.
 const FILE_BYTES: u64 = 8 << 20;
 
-/// The log size at which obsolete files are deleted. Compacted entries can therefore occupy up to this much disk space.
+/// The log size at which obsolete files are deleted. Compacted entries can therefore occupy up to this much
+/// disk space.
 const PURGE_BYTES: u64 = 32 << 20;
 
 /// Tells raft-engine the type and the index of a log entry.
@@ -54,8 +55,8 @@ pub struct EngineFiles {
 }
 
 impl EngineFiles {
-    /// Creates a handle for the log and snapshot files in `data_dir`, without opening them. A missing log is created when the
-    /// files are opened.
+    /// Creates a handle for the log and snapshot files in `data_dir`, without opening them. A missing log is
+    /// created when the files are opened.
     pub fn new(data_dir: Arc<DataDir>, snapshots: SnapshotFiles) -> EngineFiles {
         EngineFiles { data_dir, snapshots }
     }
@@ -172,13 +173,13 @@ pub struct EngineStore {
 }
 
 impl EngineStore {
-    /// Translates `batch` into raft-engine operations in `log_batch`. If the batch installs a snapshot, first writes the
-    /// snapshot's file.
+    /// Translates `batch` into raft-engine operations in `log_batch`. If the batch installs a snapshot, first
+    /// writes the snapshot's file.
     fn stage(&mut self, batch: &WriteBatch, log_batch: &mut LogBatch) -> Result<(), Fatal> {
         if let Some((log_start, snapshot)) = &batch.install {
             self.snapshots.save(log_start.snapshot_index, snapshot)?;
-            // Delete the whole old log, including entries after the snapshot's index, because a deposed leader may have written
-            // those entries.
+            // Delete the whole old log, including entries after the snapshot's index, because a deposed
+            // leader may have written those entries.
             let index = self.last_index.max(log_start.compacted_index) + 1;
             log_batch.add_command(GROUP, Command::Compact { index });
             log_batch.put(GROUP, LOG_START.to_vec(), encode(log_start)).map_err(unwritable)?;
@@ -214,8 +215,8 @@ impl LogStore for EngineStore {
         // If the start of the log has moved, delete the snapshots and log files that are no longer needed.
         if let Some(log_start) = batches.iter().rev().find_map(new_log_start) {
             self.snapshots.remove_older_than(log_start.snapshot_index)?;
-            // raft-engine returns the Raft groups that should compact their logs. Ignore that list: there is only one group, and
-            // the replica compacts it when it reaches its size limit.
+            // raft-engine returns the Raft groups that should compact their logs. Ignore that list: there is
+            // only one group, and the replica compacts it when it reaches its size limit.
             self.engine.purge_expired_files().map_err(unwritable)?;
         }
         Ok(())
@@ -285,7 +286,8 @@ mod tests {
         files.filter(|path| path.extension().is_some_and(|e| e == "raftlog")).max().unwrap()
     }
 
-    /// Returns the log file's contents, and the offset of the first byte that differs from its earlier contents `before`.
+    /// Returns the log file's contents, and the offset of the first byte that differs from its earlier
+    /// contents `before`.
     fn last_write(dir: &tempfile::TempDir, before: &[u8]) -> (Vec<u8>, usize) {
         let after = fs::read(log_file(dir)).unwrap();
         let begin = after.iter().zip(before).take_while(|(new, old)| new == old).count();

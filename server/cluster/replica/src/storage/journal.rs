@@ -1,7 +1,8 @@
-//! Opens and writes a node's durable log. This module decides which data can be trusted at startup, and in which order data
-//! becomes durable.
+//! Opens and writes a node's durable log. This module decides which data can be trusted at startup, and in
+//! which order data becomes durable.
 //!
-//! After the first write, a durable *marker* records that the log has begun. It distinguishes a lost log from a new one.
+//! After the first write, a durable *marker* records that the log has begun. It distinguishes a lost log from
+//! a new one.
 //!
 //! The same code runs on a real disk, and on a simulated disk that injects realistic faults.
 
@@ -20,11 +21,11 @@ pub struct Journal<F: LogFiles> {
 }
 
 impl<F: LogFiles> Journal<F> {
-    /// Opens and reads the on-disk log (the journal). A founding member of a new cluster passes the log's first write as
-    /// `founding`, which is written if the journal is empty.
+    /// Opens and reads the on-disk log (the journal). A founding member of a new cluster passes the log's
+    /// first write as `founding`, which is written if the journal is empty.
     ///
-    /// Fails if the journal is empty although it was written before. A node that has lost its journal must not vote, because it
-    /// has forgotten its earlier votes and the entries that it acknowledged.
+    /// Fails if the journal is empty although it was written before. A node that has lost its journal must
+    /// not vote, because it has forgotten its earlier votes and the entries that it acknowledged.
     pub fn open(files: F, founding: Option<WriteBatch>) -> Result<(Journal<F>, Recovered), Fatal> {
         if !seeded_bug!("page-cache-is-trusted") {
             files.sync_and_drop_cache()?;
@@ -51,8 +52,8 @@ impl<F: LogFiles> Journal<F> {
         }
     }
 
-    /// Records that the journal is not empty. This runs after the first write, but before that write is acknowledged. If it ran
-    /// before the write, a crash between the two would look like a lost log.
+    /// Records that the journal is not empty. This runs after the first write, but before that write is
+    /// acknowledged. If it ran before the write, a crash between the two would look like a lost log.
     fn mark_as_written(&mut self) -> Result<(), Fatal> {
         if !self.is_marked_as_written {
             self.files.begin()?;

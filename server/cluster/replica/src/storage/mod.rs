@@ -1,12 +1,13 @@
 //! A node's durable storage: its identity, its log and its latest snapshot.
 //!
-//! The log on disk is a journal: it is written while the replica runs, and read only when the process starts. The running replica
-//! reads entries from memory ([`crate::log::Log`]), where they are available before they are durable. Compaction bounds the size
-//! of both copies.
+//! The log on disk is a journal: it is written while the replica runs, and read only when the process starts.
+//! The running replica reads entries from memory ([`crate::log::Log`]), where they are available before they
+//! are durable. Compaction bounds the size of both copies.
 //!
-//! **Invariant:** a failed write or fsync stops the process and is never retried. After a failed fsync, the kernel may have
-//! dropped the pages, and reports the error only once (Rebello et al., "Can Applications Recover from fsync Failures?", ATC
-//! 2020). The next start does not trust the page cache either: [`journal`] reads from the disk.
+//! **Invariant:** a failed write or fsync stops the process and is never retried. After a failed fsync, the
+//! kernel may have dropped the pages, and reports the error only once (Rebello et al., "Can Applications
+//! Recover from fsync Failures?", ATC 2020). The next start does not trust the page cache either: [`journal`]
+//! reads from the disk.
 
 pub mod commit_mark;
 pub mod data_dir;
@@ -22,7 +23,8 @@ use raft::eraftpb::{Entry, HardState};
 
 use crate::fatal::Fatal;
 
-/// Describes where a log begins: the last entry that its snapshot covers, and the last entry that compaction has removed.
+/// Describes where a log begins: the last entry that its snapshot covers, and the last entry that compaction
+/// has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
 pub struct LogStart {
     /// The index of the last log entry that the snapshot covers, or 0 if there is no snapshot.
@@ -31,7 +33,8 @@ pub struct LogStart {
     /// The term of the log entry at `snapshot_index`.
     #[n(1)]
     pub snapshot_term: u64,
-    /// The index of the last compacted entry. It is at most `snapshot_index`, and lower if a tail is kept for slow followers.
+    /// The index of the last compacted entry. It is at most `snapshot_index`, and lower if a tail is kept for
+    /// slow followers.
     #[n(2)]
     pub compacted_index: u64,
     /// The term of the log entry at `compacted_index`.
@@ -40,7 +43,8 @@ pub struct LogStart {
 }
 
 impl LogStart {
-    /// Returns the start position of a log that holds no entries, only a snapshot that ends at `index` and `term`.
+    /// Returns the start position of a log that holds no entries, only a snapshot that ends at `index` and
+    /// `term`.
     pub fn at(index: u64, term: u64) -> LogStart {
         LogStart { snapshot_index: index, snapshot_term: term, compacted_index: index, compacted_term: term }
     }
@@ -56,14 +60,15 @@ impl LogStart {
 pub struct WriteBatch {
     /// The sequence number of this write. The log writer reports it back when the write is durable.
     pub number: u64,
-    /// A snapshot that replaces the whole existing log. It is made durable before the rest of the batch is written.
+    /// A snapshot that replaces the whole existing log. It is made durable before the rest of the batch is
+    /// written.
     pub install: Option<(LogStart, Bytes)>,
     /// Consecutive entries, which replace all existing entries from the first new index onwards.
     pub entries: Vec<Entry>,
     /// Term, vote and commit index.
     pub hard_state: Option<HardState>,
-    /// If set, the log is compacted so that it begins at this position. The snapshot that replaces the removed entries is already
-    /// on disk.
+    /// If set, the log is compacted so that it begins at this position. The snapshot that replaces the
+    /// removed entries is already on disk.
     pub compact: Option<LogStart>,
 }
 
@@ -110,7 +115,8 @@ impl From<WriteBatch> for Recovered {
     }
 }
 
-/// The files of the on-disk log before it is opened. They include a marker file that shows whether the log was ever written.
+/// The files of the on-disk log before it is opened. They include a marker file that shows whether the log
+/// was ever written.
 pub trait LogFiles: Send {
     /// The journal, once it is open.
     type Store: LogStore;
@@ -124,7 +130,8 @@ pub trait LogFiles: Send {
     /// Whether the journal has ever been written to.
     fn has_begun(&self) -> bool;
 
-    /// Durably records that the on-disk log has been written to, so that an empty log is later recognised as data loss.
+    /// Durably records that the on-disk log has been written to, so that an empty log is later recognised as
+    /// data loss.
     fn begin(&self) -> Result<(), Fatal>;
 
     /// The journal's path, for error messages.
@@ -133,7 +140,8 @@ pub trait LogFiles: Send {
 
 /// A durable journal that is open.
 pub trait LogStore: Send {
-    /// Writes all batches in order, and returns once they are durable. After an error, the store must not be used again.
+    /// Writes all batches in order, and returns once they are durable. After an error, the store must not be
+    /// used again.
     fn write(&mut self, batches: &[WriteBatch]) -> Result<(), Fatal>;
 
     /// Bytes that the log takes on the disk.

@@ -1,9 +1,9 @@
 //! Ensures that startup reads data from the disk, and not from the kernel's page cache.
 //!
-//! After a failed write or fsync, the kernel keeps the pages and marks them clean. Reads then return data that never reached the
-//! disk, and the next fsync succeeds (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020). A restarted
-//! process would treat that data as durable. So startup first syncs each file, which flushes the writes of a killed process, and
-//! then drops the file from the cache.
+//! After a failed write or fsync, the kernel keeps the pages and marks them clean. Reads then return data
+//! that never reached the disk, and the next fsync succeeds (Rebello et al., "Can Applications Recover from
+//! fsync Failures?", ATC 2020). A restarted process would treat that data as durable. So startup first syncs
+//! each file, which flushes the writes of a killed process, and then drops the file from the cache.
 
 use std::{
     fs::{self, File},
@@ -29,7 +29,8 @@ pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     // The parent of a relative path such as `data` is the empty path.
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     match File::open(directory) {
-        // Skip the sync instead of failing, because a process may be allowed to create files in a directory that it cannot read.
+        // Skip the sync instead of failing, because a process may be allowed to create files in a directory
+        // that it cannot read.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
         opened => opened?.sync_all(),
     }
@@ -56,7 +57,8 @@ mod tests {
 
     use super::*;
 
-    /// Whether the beginning of a file can be read without the disk; `None` where the file system does not say.
+    /// Whether the beginning of a file can be read without the disk; `None` where the file system does not
+    /// say.
     fn is_cached(path: &Path) -> Option<bool> {
         let file = File::open(path).expect("the file was written");
         let mut byte = [0];
@@ -67,7 +69,8 @@ mod tests {
         }
     }
 
-    /// Writes a file in a new directory under `parent`. Returns `None` if that file system is not suitable for the test.
+    /// Writes a file in a new directory under `parent`. Returns `None` if that file system is not suitable
+    /// for the test.
     fn write_cached_file(parent: PathBuf) -> Option<(tempfile::TempDir, PathBuf)> {
         // Skip a tmpfs, recognised by its `TMPFS_MAGIC` number, because it has no disk to read from.
         if rustix::fs::statfs(&parent).ok()?.f_type == 0x0102_1994 {

@@ -21,7 +21,8 @@ use super::data_dir::{create_private_dir, write_atomically, write_atomically_wit
 const MAGIC: &[u8; 8] = b"TOLLSNP1";
 const HEADER_BYTES: usize = MAGIC.len() + 4;
 
-/// The number of bytes of a snapshot that are written and synced at a time. It is small because the log shares the disk.
+/// The number of bytes of a snapshot that are written and synced at a time. It is small because the log
+/// shares the disk.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Prepends the header, with its checksum, to an encoded state machine.
@@ -59,7 +60,8 @@ pub struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    /// Opens the snapshot directory `path`, creating it if needed. Deletes temporary files left by interrupted writes.
+    /// Opens the snapshot directory `path`, creating it if needed. Deletes temporary files left by
+    /// interrupted writes.
     pub fn new(path: PathBuf) -> Result<SnapshotFiles, Fatal> {
         create_private_dir(&path)
             .and_then(|()| remove_interrupted(&path))
@@ -78,8 +80,8 @@ impl SnapshotFiles {
         write_atomically(&path, sealed).map_err(|source| Fatal::SnapshotWrite { path, source })
     }
 
-    /// Encodes a state machine into a durable snapshot file, piece by piece. Each piece is synced before `pause` is called, so an
-    /// fsync of the log on the same file system waits for at most one piece.
+    /// Encodes a state machine into a durable snapshot file, piece by piece. Each piece is synced before
+    /// `pause` is called, so an fsync of the log on the same file system waits for at most one piece.
     pub fn save_throttled(
         &self,
         index: u64,
@@ -109,8 +111,8 @@ impl SnapshotFiles {
         Ok(sealed.into())
     }
 
-    /// Deletes the snapshots that are older than the snapshot at `index`. Newer snapshots stay, because the log may be about to
-    /// refer to them.
+    /// Deletes the snapshots that are older than the snapshot at `index`. Newer snapshots stay, because the
+    /// log may be about to refer to them.
     pub fn remove_older_than(&self, index: u64) -> Result<(), Fatal> {
         self.remove_older(&self.path(index))
             .map_err(|source| Fatal::SnapshotWrite { path: self.path.clone(), source })

@@ -1,5 +1,5 @@
-//! Tests how the leader admits a node with an empty disk. The node gets a new id and joins as a learner. Once it has caught up,
-//! it replaces the unreachable voter at the same address.
+//! Tests how the leader admits a node with an empty disk. The node gets a new id and joins as a learner. Once
+//! it has caught up, it replaces the unreachable voter at the same address.
 
 use tollgate_history::audit::{Action, AuditQuery, Identity};
 use tollgate_limiter::LogVersion;
@@ -14,8 +14,8 @@ use crate::{
     for_each_seed,
 };
 
-/// Builds the call that admits a new node at the addresses of another. Its data directory has the identity `1_000 + id`, which
-/// matches the node that `start_empty_node(id)` starts.
+/// Builds the call that admits a new node at the addresses of another. Its data directory has the identity
+/// `1_000 + id`, which matches the node that `start_empty_node(id)` starts.
 fn admit_at_address_of(addresses_of: NodeId, id: NodeId) -> Call {
     Call::Admit(Member {
         id: 0,
@@ -30,7 +30,8 @@ fn admitted_id(reply: Reply) -> NodeId {
     added.member.id
 }
 
-/// Returns a cluster of three nodes at the latest log version, and a follower that has been dead for a second.
+/// Returns a cluster of three nodes at the latest log version, and a follower that has been dead for a
+/// second.
 fn cluster_with_dead_follower(seed: u64) -> (Cluster, NodeId) {
     let mut cluster = Cluster::three_nodes(seed);
     cluster.call_leader(create_resource_with_slots(10));
@@ -126,7 +127,8 @@ fn a_member_that_is_alive_is_not_replaced() {
         }
         cluster.call_leader(admit_at_address_of(dead, 4));
 
-        // Bring the old member back before its replacement starts. The replacement must then remain a learner.
+        // Bring the old member back before its replacement starts. The replacement must then remain a
+        // learner.
         cluster.restart(dead);
         cluster.run_ms(1_000);
         cluster.start_empty_node(4);

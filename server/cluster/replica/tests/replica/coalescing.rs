@@ -1,4 +1,5 @@
-//! Requests with the same coalesce key share one vendor call and its result, also across changes of the leader.
+//! Requests with the same coalesce key share one vendor call and its result, also across changes of the
+//! leader.
 
 use tollgate_limiter::*;
 use tollgate_replica::{
@@ -63,7 +64,8 @@ fn coalesced_requests_get_the_result_at_once_and_use_no_quota() {
         let mut cluster = Cluster::three_nodes(seed);
         let leader = create_high_limit_resource(&mut cluster);
 
-        // The limit has room for all these requests when they are proposed, but only one request gets a permit.
+        // The limit has room for all these requests when they are proposed, but only one request gets a
+        // permit.
         let calls: Vec<_> = (0..600)
             .map(|_| cluster.send_call(leader, coalesced(acquire_waiting(None, MINUTE_MS))))
             .collect();

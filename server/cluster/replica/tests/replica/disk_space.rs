@@ -1,5 +1,6 @@
-//! Tests nodes whose disk is *low*, which means that its free space is below the configured reserve. Such a leader rejects
-//! writes, and hands its leadership over to a voter that has space. Elections are counted by the Raft term.
+//! Tests nodes whose disk is *low*, which means that its free space is below the configured reserve. Such a
+//! leader rejects writes, and hands its leadership over to a voter that has space. Elections are counted by
+//! the Raft term.
 
 use tollgate_replica::{
     call::{Call, MemberChange, Query, ReplicaError, Reply},
@@ -9,7 +10,8 @@ use tollgate_replica::{
 
 use crate::{builders::*, cluster::Cluster, for_each_seed};
 
-/// Returns an idle cluster of three nodes with a resource, and its leader. The nodes have exchanged their disk states.
+/// Returns an idle cluster of three nodes with a resource, and its leader. The nodes have exchanged their
+/// disk states.
 fn idle_cluster(seed: u64) -> (Cluster, NodeId) {
     let mut cluster = Cluster::three_nodes(seed);
     cluster.call_leader(create_resource_with_slots(100));

@@ -90,7 +90,8 @@ fn a_follower_catches_up_despite_crashes_while_it_installs_a_snapshot() {
             cluster.acquire_permit();
         }
 
-        // Crash the follower 100 to 189 ms after each start, around the time at which it receives the snapshot.
+        // Crash the follower 100 to 189 ms after each start, around the time at which it receives the
+        // snapshot.
         for round in 0..10 {
             cluster.restart(follower);
             cluster.run_ms(100 + (seed * 7 + round * 11) % 90);
@@ -113,7 +114,8 @@ fn a_follower_catches_up_despite_losing_its_leader_while_it_writes_a_snapshot() 
             cluster.acquire_permit();
         }
 
-        // The snapshot's write takes longer than any election timeout, and the follower loses its leader during that time.
+        // The snapshot's write takes longer than any election timeout, and the follower loses its leader
+        // during that time.
         cluster.set_write_delay_ms(follower, 5_000);
         cluster.restart(follower);
         cluster

@@ -93,7 +93,8 @@ fn a_release_retried_at_the_next_leader_gets_the_original_reply() {
         repeated.count_automatic_retries(1);
         assert_eq!(cluster.call_leader(repeated), first, "seed {seed}");
 
-        // A second release fails unless it is marked as a retry. A retry fails too if the permit has expired instead.
+        // A second release fails unless it is marked as a retry. A retry fails too if the permit has expired
+        // instead.
         let permit_ended = Reply::from(Err(CommandError::PermitEnded));
         assert_eq!(cluster.call_leader(release(released)), permit_ended, "seed {seed}");
         cluster.run_ms(2_000);

@@ -1,5 +1,6 @@
-//! Tests vendor feedback in a simulated cluster. Feedback rules say how to read a vendor's responses, and the controller pauses
-//! or slows calls after refusals. A node that does not know a permit or resource may be lagging, so it redirects to the leader.
+//! Tests vendor feedback in a simulated cluster. Feedback rules say how to read a vendor's responses, and the
+//! controller pauses or slows calls after refusals. A node that does not know a permit or resource may be
+//! lagging, so it redirects to the leader.
 
 use tollgate_limiter::{
     CallOutcome, CallTarget, Command, CommandError, FeedbackRules, Label, Nanos, PermitId, Release,
@@ -116,8 +117,8 @@ fn a_pause_caused_by_vendor_throttling_survives_a_change_of_leader() {
     for_each_seed(|seed| {
         let (mut cluster, _) = cluster_with_rules(seed);
 
-        // Report a 429 with a wait of 20 s for three endpoints. Each pauses only its endpoint, but three in a row pause all
-        // calls.
+        // Report a 429 with a wait of 20 s for three endpoints. Each pauses only its endpoint, but three in a
+        // row pause all calls.
         for endpoint in ["a", "b", "c"] {
             let request =
                 modify_request(acquire(None), |acquire| acquire.endpoint = Label::new(endpoint).unwrap());

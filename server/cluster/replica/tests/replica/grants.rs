@@ -263,7 +263,8 @@ fn an_undelivered_permit_is_returned_even_if_the_leader_is_overloaded() {
     let leader = cluster.wait_for_leader();
     (1..=3).filter(|id| *id != leader).for_each(|id| cluster.set_write_delay_ms(id, 200));
 
-    // Flood the leader with large commands while its followers are slow, so that Raft drops further proposals.
+    // Flood the leader with large commands while its followers are slow, so that Raft drops further
+    // proposals.
     let bytes = ResultBytes::new(&[0; 16_000]).unwrap();
     let result = Some(CallResult { bytes, ttl: CallResult::TTL_MIN });
     let large_release =

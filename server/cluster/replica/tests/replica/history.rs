@@ -87,7 +87,8 @@ fn every_node_records_the_same_usage_history() {
         cluster.assert_converges();
         let leader_history = last_hour(cluster.replica(leader).machine());
 
-        // Expect 3 calls, because the unsent permit does not count. `import` has its corrected cost of 2, and `sync` has 4 + 2.
+        // Expect 3 calls, because the unsent permit does not count. `import` has its corrected cost of 2, and
+        // `sync` has 4 + 2.
         let expected = Totals {
             calls: 3,
             throttled: 1,

@@ -1,7 +1,7 @@
 //! Recovery of the log at startup, after crashes and disk faults.
 //!
-//! The journal wraps the Raft log's storage. After its first write it stores a marker, so that a lost log can be told apart
-//! from a new node's empty log.
+//! The journal wraps the Raft log's storage. After its first write it stores a marker, so that a lost log can
+//! be told apart from a new node's empty log.
 
 use raft::eraftpb::Entry;
 use tollgate_replica::{

@@ -1,5 +1,5 @@
-//! Tests of real replicas with a simulated network, disks and clocks. Most tests run with several seeds, and a failure names
-//! its seed.
+//! Tests of real replicas with a simulated network, disks and clocks. Most tests run with several seeds, and
+//! a failure names its seed.
 
 #![allow(clippy::unwrap_used, reason = "a test ends at its first surprise")]
 

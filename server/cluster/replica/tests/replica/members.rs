@@ -73,7 +73,8 @@ fn the_id_of_a_removed_member_cannot_be_reused() {
     });
 }
 
-/// Returns a cluster with its leader, a live follower, and a follower whose crash the leader has not noticed yet.
+/// Returns a cluster with its leader, a live follower, and a follower whose crash the leader has not noticed
+/// yet.
 fn cluster_with_dead_follower(seed: u64) -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::three_nodes(seed);
     cluster.call_leader(create_resource_with_slots(10));

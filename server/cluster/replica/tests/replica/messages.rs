@@ -1,5 +1,5 @@
-//! Malformed Raft messages must not cause a panic, change the state, or keep the cluster from serving. A heartbeat that commits
-//! missing entries stops the node with an error, as the loss of a disk would.
+//! Malformed Raft messages must not cause a panic, change the state, or keep the cluster from serving. A
+//! heartbeat that commits missing entries stops the node with an error, as the loss of a disk would.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
@@ -94,8 +94,8 @@ fn converged_state_machines(cluster: &mut Cluster) -> Vec<Machine> {
     (1..=3).map(|id| cluster.replica(id).machine().clone()).collect()
 }
 
-/// Checks that only time has changed the state. Malformed messages may cause elections, so new leaders may also have registered
-/// incarnations and log versions.
+/// Checks that only time has changed the state. Malformed messages may cause elections, so new leaders may
+/// also have registered incarnations and log versions.
 fn assert_only_time_passed(cluster: &Cluster, before: &Machine, after: &Machine) {
     let expected = advance_time(cluster, before);
     assert_eq!(after.limiter().digest(), expected.digest(), "the limiter digest changed");

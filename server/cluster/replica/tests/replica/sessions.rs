@@ -1,7 +1,9 @@
-//! Tests sessions, by which the leader notices dead workers. A worker is *silent* once its heartbeats stop. The leader then
-//! skips its queued requests, and frees the concurrency slots of its vendor calls without waiting for their leases to expire.
+//! Tests sessions, by which the leader notices dead workers. A worker is *silent* once its heartbeats stop.
+//! The leader then skips its queued requests, and frees the concurrency slots of its vendor calls without
+//! waiting for their leases to expire.
 //!
-//! Requests are skipped after 2 s of silence. Slots are freed after 6 s: 5 s of silence, plus the hold of 1 s in these tests.
+//! Requests are skipped after 2 s of silence. Slots are freed after 6 s: 5 s of silence, plus the hold of 1 s
+//! in these tests.
 
 use tollgate_limiter::*;
 use tollgate_replica::{
@@ -18,7 +20,8 @@ use crate::{
 const SESSION: &str = "0123456789abcdef";
 const MINUTE_MS: u64 = 60_000;
 
-/// A cluster whose resource has `slots` concurrency slots. A call without a response keeps its slot for a second.
+/// A cluster whose resource has `slots` concurrency slots. A call without a response keeps its slot for a
+/// second.
 fn cluster_with_slots(seed: u64, slots: u32) -> (Cluster, NodeId) {
     let mut cluster = Cluster::three_nodes(seed);
     cluster.wait_for_log_version(LogVersion::LATEST);
@@ -35,7 +38,8 @@ fn in_session(mut request: Call) -> Call {
     request
 }
 
-/// A permit request for a vendor call, which may wait for a minute. Its request id starts with the session's id.
+/// A permit request for a vendor call, which may wait for a minute. Its request id starts with the session's
+/// id.
 fn session_request(number: u32) -> Call {
     in_session(acquire_waiting(Some(&format!("{SESSION}-{number}")), MINUTE_MS))
 }
@@ -65,8 +69,8 @@ fn a_session_timeout_frees_only_the_slots_that_depend_on_its_heartbeats() {
     for_each_seed(|seed| {
         let (mut cluster, _) = cluster_with_slots(seed, 4);
 
-        // Only the first permit depends on heartbeats. The others have a request id without the session's prefix, a coalesce
-        // key, or no session.
+        // Only the first permit depends on heartbeats. The others have a request id without the session's
+        // prefix, a coalesce key, or no session.
         let call_permit = acquire_with(&mut cluster, session_request(1));
         let plain = acquire_with(&mut cluster, in_session(acquire(Some("plain"))));
         let shared = acquire_with(
@@ -237,7 +241,8 @@ fn sessions_have_no_effect_until_all_members_support_them() {
     wait_for_grant(&mut cluster, next);
 }
 
-/// A cluster with one slot that has served a call of 10 s, and then many quick calls. The worker has just cancelled a call.
+/// A cluster with one slot that has served a call of 10 s, and then many quick calls. The worker has just
+/// cancelled a call.
 fn cluster_with_a_cancelled_call() -> (Cluster, NodeId, PermitId) {
     let mut cluster = Cluster::three_nodes(1);
     cluster.wait_for_log_version(LogVersion::LATEST);
@@ -258,7 +263,8 @@ fn cluster_with_a_cancelled_call() -> (Cluster, NodeId, PermitId) {
 #[test]
 fn the_cancelled_call_of_a_worker_that_shuts_down_may_be_a_long_one() {
     let (mut cluster, _, permit) = cluster_with_a_cancelled_call();
-    // While it shuts down, the worker finishes other calls, and checks whether its cancelled requests were granted.
+    // While it shuts down, the worker finishes other calls, and checks whether its cancelled requests were
+    // granted.
     send_heartbeats_for_secs(&mut cluster, 2, &heartbeat(&[]));
     cluster.call_leader(in_session(retry_acquire(Some("cancelled"))));
     cluster.run_ms(7_000);

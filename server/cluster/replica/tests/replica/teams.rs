@@ -7,7 +7,8 @@ use tollgate_replica::call::{Call, Reply};
 
 use crate::{builders::*, cluster::Cluster, tokens::with_token};
 
-/// Three members at the log version `log_version`, and a resource with `slots` concurrency slots and one vendor key.
+/// Three members at the log version `log_version`, and a resource with `slots` concurrency slots and one
+/// vendor key.
 fn cluster_with_slots(log_version: LogVersion, slots: u32) -> Cluster {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     upgrade_to(&mut cluster, log_version);
@@ -96,8 +97,8 @@ fn a_team_cannot_renew_or_release_another_teams_permit() {
         .map(|token| slot_holders(&cluster.call_leader(with_token(token, usage_query()))));
     assert_eq!(seen, [[permit], [PermitId(0)], [permit]]);
 
-    // A report needs a vendor key. The owner's report gets it from the permit, before and after the release. Another team cannot
-    // use the permit, so its report is invalid.
+    // A report needs a vendor key. The owner's report gets it from the permit, before and after the release.
+    // Another team cannot use the permit, so its report is invalid.
     let report = Report { permit: Some(permit), ..Report::new(resource_name(), CallOutcome::Ok) };
     for renew_or_release in [renew(permit), release(permit)] {
         run_command(cluster, with_token(operator, renew_or_release)).unwrap();
@@ -137,7 +138,8 @@ fn coalesced_calls_and_cached_results_are_not_shared_between_teams() {
         matches!(teammate_result, Some(Ok(CommandOutcome::Shared(result))) if result.bytes.as_slice() == b"salary")
     );
 
-    // Blue can neither invalidate nor overwrite red's result. An operator can invalidate the results of both teams.
+    // Blue can neither invalidate nor overwrite red's result. An operator can invalidate the results of both
+    // teams.
     assert_eq!(invalidate(cluster, blue), Ok(CommandOutcome::Invalidated(0)));
     assert_eq!(cached_or_store(cluster, blue, "contact/42", "poison"), None);
     assert_eq!(cached_or_store(cluster, red, "contact/42", "").as_deref(), Some("salary"));

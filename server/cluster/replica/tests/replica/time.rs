@@ -1,6 +1,6 @@
-//! Tests cluster time: the clock that leaders stamp on log entries, and by which limits refill and leases expire. It must not
-//! run ahead of real time. After all nodes were down, the leader estimates the downtime from their wall clocks and adds
-//! (credits) it.
+//! Tests cluster time: the clock that leaders stamp on log entries, and by which limits refill and leases
+//! expire. It must not run ahead of real time. After all nodes were down, the leader estimates the downtime
+//! from their wall clocks and adds (credits) it.
 
 use tollgate_limiter::Nanos;
 use tollgate_replica::call::Call;
@@ -142,7 +142,8 @@ fn nothing_is_granted_after_a_full_outage_until_cluster_time_has_caught_up() {
         (1..=3).for_each(|id| cluster.crash(id));
         cluster.run_ms(2 * LEASE.as_nanos() / 1_000_000);
 
-        // Hold back the status reports that carry the nodes' wall clocks, so that the new leader cannot measure the outage yet.
+        // Hold back the status reports that carry the nodes' wall clocks, so that the new leader cannot
+        // measure the outage yet.
         cluster.sends_status_reports = false;
         (1..=3).for_each(|id| cluster.restart(id));
         let leader = cluster.wait_for_leader();
@@ -152,7 +153,8 @@ fn nothing_is_granted_after_a_full_outage_until_cluster_time_has_caught_up() {
         cluster.wait_for_reply(first);
         cluster.run_ms(1_000);
 
-        // Check that the slot is still held. If the outage had been credited after the grant, the lease would have expired.
+        // Check that the slot is still held. If the outage had been credited after the grant, the lease would
+        // have expired.
         expect_grant(cluster.expect_reply(first));
         let second = cluster.call_leader(acquire(Some("second")));
         assert!(is_denied(&second), "seed {seed}: {second:?}");

@@ -10,8 +10,8 @@ use crate::{builders::*, cluster::Cluster, for_each_seed};
 /// The `share_percent` of a token that may use half of the cluster's capacity.
 pub const HALF_SHARE_PERCENT: u32 = 50;
 
-/// Creates a token that may request permits for `resources`. Its secret depends only on the length of `name`, so use different
-/// lengths.
+/// Creates a token that may request permits for `resources`. Its secret depends only on the length of `name`,
+/// so use different lengths.
 pub fn create(cluster: &mut Cluster, name: &str, resources: &str, share_percent: u32) -> TokenId {
     cluster.run_until("the latest log version", |cluster| {
         cluster

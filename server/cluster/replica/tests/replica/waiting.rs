@@ -244,8 +244,8 @@ fn a_freed_slot_skips_a_queued_request_whose_access_token_is_over_its_quota() {
     assert!(matches!(refused, Some(Err(CommandError::TokenQuotaExceeded { .. }))), "{refused:?}");
 }
 
-/// When a pause ends, the queue chooses the first request. At that moment, a report that blocks the request's key is being
-/// committed.
+/// When a pause ends, the queue chooses the first request. At that moment, a report that blocks the request's
+/// key is being committed.
 #[test]
 fn a_slot_goes_to_the_next_queued_request_if_the_first_is_throttled_during_its_commit() {
     for lead_ms in 0..30 {
@@ -276,7 +276,8 @@ fn a_slot_goes_to_the_next_queued_request_if_the_first_is_throttled_during_its_c
         cluster.send_call(leader, command(Command::from(refusal)));
         cluster.run_ms(500);
 
-        // Either request may have the slot, because the first request may have been granted before the report.
+        // Either request may have the slot, because the first request may have been granted before the
+        // report.
         assert!(
             calls.iter().any(|call| cluster.reply(*call).is_some()),
             "no request got the slot: {lead_ms}"
@@ -292,7 +293,8 @@ fn every_queued_request_is_granted_even_if_slots_are_freed_during_other_commits(
         let mut pending: Vec<_> =
             (0..30).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
 
-        // Release each permit at once. Every freed slot must go to a waiting request, even while other entries are in flight.
+        // Release each permit at once. Every freed slot must go to a waiting request, even while other
+        // entries are in flight.
         let start_ms = cluster.now_ms;
         while !pending.is_empty() {
             cluster.run_ms(1);

@@ -11,8 +11,8 @@ use super::super::{
     table::{table, thousands},
 };
 
-/// The fraction of an open loop's target rate that each side of the comparison must reach. A slower side has fallen behind,
-/// so its latencies mostly measure queueing.
+/// The fraction of an open loop's target rate that each side of the comparison must reach. A slower side has
+/// fallen behind, so its latencies mostly measure queueing.
 const RATE_FRACTION_MIN: f64 = 0.95;
 
 pub fn text(report: &Report) -> String {

@@ -1,4 +1,5 @@
-//! An HTTP client for the proxy's management API, such as `/_calls`. The commands `calls`, `import`, `tenant` and `run` use it.
+//! An HTTP client for the proxy's management API, such as `/_calls`. The commands `calls`, `import`, `tenant`
+//! and `run` use it.
 
 use std::{env, fs, path::PathBuf, time::Duration};
 
@@ -23,7 +24,8 @@ use tollgate_vendors::route::Origin;
 
 use crate::{Code, Failure, Output, administrator::LocalToken};
 
-/// The timeout for changes. It is long, because the proxy responds to a bulk change only after processing every matching call.
+/// The timeout for changes. It is long, because the proxy responds to a bulk change only after processing
+/// every matching call.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, clap::Args)]
@@ -66,8 +68,8 @@ pub struct ProxyClient {
     timeout: Duration,
 }
 
-/// A JSON response, both parsed and raw. Commands work with `typed`, but `--output json` prints `json`, so that fields added by
-/// a newer proxy are not lost.
+/// A JSON response, both parsed and raw. Commands work with `typed`, but `--output json` prints `json`, so
+/// that fields added by a newer proxy are not lost.
 pub struct Document<T> {
     pub typed: T,
     pub json: Value,
@@ -97,7 +99,8 @@ impl ProxyClient {
         })
     }
 
-    /// Without a token, acts as the administrator of this user's `up`, if that runs the proxy. That token makes no vendor calls.
+    /// Without a token, acts as the administrator of this user's `up`, if that runs the proxy. That token
+    /// makes no vendor calls.
     pub fn or_as_administrator(self) -> ProxyClient {
         if self.token.is_none()
             && let Some(LocalToken { url, secret }) = LocalToken::find([&*self.origin.to_string()])

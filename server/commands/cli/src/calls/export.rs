@@ -71,8 +71,8 @@ fn format_call(call: &Document<Details>, format: Format) -> String {
     }
 }
 
-/// Writes to standard output, and returns false if the pipe is closed, as with `| head`. Control characters are escaped only
-/// for a terminal, so that a file gets the bodies unchanged.
+/// Writes to standard output, and returns false if the pipe is closed, as with `| head`. Control characters
+/// are escaped only for a terminal, so that a file gets the bodies unchanged.
 fn write_lines(mut lines: impl Iterator<Item = String>) -> Result<bool, Failure> {
     if io::stdout().is_terminal() {
         return lines.try_for_each(|line| print(&line)).map(|()| true);

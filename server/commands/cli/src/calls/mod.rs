@@ -53,13 +53,16 @@ enum Command {
     Status(BacklogFilter),
     /// Shows the progress until no call waits. Exits with 1 if dead letters are left.
     Watch(BacklogFilter),
-    /// Sends dead letters or cancelled calls again. A filter selects only failed calls, unless it has --state.
+    /// Sends dead letters or cancelled calls again. A filter selects only failed calls, unless it has
+    /// --state.
     Retry(Selection),
-    /// Cancels waiting calls, or discards dead letters. A filter selects only waiting calls, unless it has --state.
+    /// Cancels waiting calls, or discards dead letters. A filter selects only waiting calls, unless it has
+    /// --state.
     Cancel(Selection),
     /// Stops sending calls until `resume`, including those that arrive later.
     Pause(BacklogFilter),
-    /// Continues after `pause`, after a restore, or at once after you have corrected a credential. Your token replaces a revoked one.
+    /// Continues after `pause`, after a restore, or at once after you have corrected a credential. Your token
+    /// replaces a revoked one.
     ///
     /// Without a filter, it also resumes OAuth refreshes, as `tollgate tenant resume` does.
     Resume(BacklogFilter),
@@ -91,7 +94,8 @@ struct BacklogFilter {
 struct Filter {
     #[command(flatten)]
     backlogs: BacklogFilter,
-    /// Only calls in these states: waiting, sending, succeeded, failed, unknown, cancelled, or dead for failed and unknown.
+    /// Only calls in these states: waiting, sending, succeeded, failed, unknown, cancelled, or dead for
+    /// failed and unknown.
     #[arg(long, value_name = "STATE,…", value_delimiter = ',')]
     state: Vec<String>,
     /// Only calls that were accepted within this time, such as 2h.
@@ -211,7 +215,8 @@ async fn retry_or_cancel(
     print_changes(changed, change.past_tense(), output)
 }
 
-/// Retries or cancels each call in turn. Changes all the calls that it can before it returns the first failure.
+/// Retries or cancels each call in turn. Changes all the calls that it can before it returns the first
+/// failure.
 async fn change_by_id(
     proxy: &ProxyClient,
     change: Change,

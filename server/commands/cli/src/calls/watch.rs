@@ -121,7 +121,8 @@ impl Screen {
         }
     }
 
-    /// Retries a request for as long as the proxy is unavailable, so that the command survives a restart of the proxy.
+    /// Retries a request for as long as the proxy is unavailable, so that the command survives a restart of
+    /// the proxy.
     pub async fn retry_while_unavailable<T>(
         &mut self,
         request: impl AsyncFn() -> Result<T, Failure>,

@@ -1,5 +1,5 @@
-//! `tollgate demo`: compares workers that use only backoff with workers that use Tollgate. The crate `tollgate-demo` runs the
-//! comparison; this module starts the nodes and prints the result.
+//! `tollgate demo`: compares workers that use only backoff with workers that use Tollgate. The crate
+//! `tollgate-demo` runs the comparison; this module starts the nodes and prints the result.
 
 mod text;
 

@@ -45,8 +45,8 @@ pub fn text(plan: &Plan, comparison: &Comparison) -> String {
     )
 }
 
-/// Returns a warning if many permits reached the demo's workers too late to be used. That happens on a busy machine, and makes
-/// the comparison meaningless.
+/// Returns a warning if many permits reached the demo's workers too late to be used. That happens on a busy
+/// machine, and makes the comparison meaningless.
 fn late_permits_warning(figures: &Figures) -> String {
     if figures.late_permits <= figures.done / 10 {
         return String::new();

@@ -8,7 +8,8 @@ use tollgate_replica::members::NodeId;
 use super::{Layout, node::program};
 use crate::{table, up::DEFAULT_PORT};
 
-/// `resources_text` describes the resources and the proxy. The examples use `own_resource`, or else the samples.
+/// `resources_text` describes the resources and the proxy. The examples use `own_resource`, or else the
+/// samples.
 pub fn welcome(
     layout: &Layout,
     pids: &BTreeMap<NodeId, u32>,

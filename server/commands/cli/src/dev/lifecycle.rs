@@ -12,7 +12,8 @@ use tollgate_replica::{members::NodeId, storage::data_dir::lock_holder};
 use super::node::{Layout, Node};
 use crate::{Failure, cluster::leader_of, print};
 
-/// How long the nodes may take to elect a leader. It is generous, because creating the logs can be slow on some disks.
+/// How long the nodes may take to elect a leader. It is generous, because creating the logs can be slow on
+/// some disks.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long nodes may take to transfer leadership and stop before they are killed.
@@ -34,8 +35,8 @@ pub fn start(layout: &Layout, earlier_data: EarlierData) -> Result<Vec<Node>, Fa
     layout.ids().map(|id| Node::start(layout, id)).collect()
 }
 
-/// Writes the nodes' configuration files. Fails if a cluster is running in the directory, or if the kept data of an earlier
-/// run has another configuration.
+/// Writes the nodes' configuration files. Fails if a cluster is running in the directory, or if the kept data
+/// of an earlier run has another configuration.
 fn write_files(layout: &Layout, earlier_data: EarlierData) -> Result<(), Failure> {
     let failed = |what: &str, error: std::io::Error| {
         Failure::new(format!("cannot {what} {}: {error}", layout.directory.display()))
@@ -77,8 +78,8 @@ fn has_foreign_data(layout: &Layout, id: NodeId) -> bool {
     !fs::read_to_string(layout.configuration(id)).is_ok_and(|text| text == layout.configuration_text(id))
 }
 
-/// Fails if any of the nodes' ports is in use. If another cluster owned the ports, this command would mistake that cluster for
-/// its own and create the sample resources in it.
+/// Fails if any of the nodes' ports is in use. If another cluster owned the ports, this command would mistake
+/// that cluster for its own and create the sample resources in it.
 fn refuse_taken_ports(layout: &Layout) -> Result<(), Failure> {
     for port in layout.ports() {
         TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
@@ -107,8 +108,8 @@ pub async fn wait_until_ready(client: &Client) -> Result<GetClusterResponse, Fai
     })
 }
 
-/// Whether there is a leader, all members are reachable, and the cluster uses their log version (`rules`, 0 if not yet
-/// reported). Until then, a new cluster refuses newer features such as templates.
+/// Whether there is a leader, all members are reachable, and the cluster uses their log version (`rules`, 0
+/// if not yet reported). Until then, a new cluster refuses newer features such as templates.
 fn is_ready(view: &GetClusterResponse) -> bool {
     leader_of(view).is_some()
         && view.members.iter().all(|member| {
@@ -152,7 +153,8 @@ pub async fn announce_leader(client: Client, exited_node: NodeId) {
     }
 }
 
-/// Sends SIGTERM to all nodes, so that they transfer leadership and exit. Nodes that take too long are killed.
+/// Sends SIGTERM to all nodes, so that they transfer leadership and exit. Nodes that take too long are
+/// killed.
 pub async fn stop(nodes: &mut Vec<Node>) {
     nodes.iter().for_each(Node::terminate);
     let all_end = async {

@@ -1,7 +1,9 @@
-//! `tollgate dev`: runs three nodes on this machine as separate processes, so that users can kill a node and watch the failover.
+//! `tollgate dev`: runs three nodes on this machine as separate processes, so that users can kill a node and
+//! watch the failover.
 //!
-//! The command writes the nodes' files, starts the nodes, and waits for a leader. It then runs a proxy in this process, for the
-//! user's vendors or else for sample resources, and reports each node that exits until a signal stops it.
+//! The command writes the nodes' files, starts the nodes, and waits for a leader. It then runs a proxy in
+//! this process, for the user's vendors or else for sample resources, and reports each node that exits until
+//! a signal stops it.
 
 mod hints;
 pub(super) mod lifecycle;
@@ -48,7 +50,8 @@ pub struct Args {
     #[arg(long, value_name = "DIR", default_value = ".tollgate")]
     data_dir: PathBuf,
 
-    /// The first node's client port. Its peer and HTTP ports are the next two. The other nodes' ports are 10 and 20 higher.
+    /// The first node's client port. Its peer and HTTP ports are the next two. The other nodes' ports are 10
+    /// and 20 higher.
     #[arg(long, value_name = "PORT", default_value_t = 7600, value_parser = clap::value_parser!(u16).range(1..=65_513))]
     base_port: u16,
 
@@ -106,8 +109,8 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-/// Requests a reload of the proxy's file at each SIGHUP, and returns when one means that the terminal was closed.
-/// Without a file, SIGHUP can mean nothing else.
+/// Requests a reload of the proxy's file at each SIGHUP, and returns when one means that the terminal was
+/// closed. Without a file, SIGHUP can mean nothing else.
 async fn reload_until_terminal_closes(hangup: &mut Signal, has_config_file: bool, reload: &Notify) {
     let had_terminal = stdout().is_terminal();
     while hangup.recv().await.is_some() {
@@ -119,8 +122,8 @@ async fn reload_until_terminal_closes(hangup: &mut Signal, has_config_file: bool
     }
 }
 
-/// Waits for the cluster to start, starts the `proxy` for the vendors or the samples, and then reports each node that exits.
-/// Returns only when all nodes have exited, or if startup fails.
+/// Waits for the cluster to start, starts the `proxy` for the vendors or the samples, and then reports each
+/// node that exits. Returns only when all nodes have exited, or if startup fails.
 async fn serve(
     layout: &Layout,
     nodes: &mut Vec<Node>,

@@ -29,8 +29,8 @@ const PEER_OFFSET: u16 = 1;
 const HTTP_OFFSET: u16 = 2;
 const PORT_OFFSETS: [u16; 3] = [CLIENT_OFFSET, PEER_OFFSET, HTTP_OFFSET];
 
-/// The environment variables that `tollgate dev` passes on to all three nodes. All other settings are specific to a node, and are
-/// in its configuration file.
+/// The environment variables that `tollgate dev` passes on to all three nodes. All other settings are
+/// specific to a node, and are in its configuration file.
 const SHARED_SETTINGS: [&str; 10] = [
     "TOLLGATE_LOG",
     "TOLLGATE_ELECTION_TIMEOUT",
@@ -51,8 +51,8 @@ const TAIL_LINES: usize = 12;
 pub struct Layout {
     pub directory: PathBuf,
     pub base_port: u16,
-    /// The user's preset files, for all nodes. They are passed as flags instead of in the configuration files, so that a later run
-    /// can use different presets with the same data.
+    /// The user's preset files, for all nodes. They are passed as flags instead of in the configuration
+    /// files, so that a later run can use different presets with the same data.
     pub presets: Vec<PathBuf>,
     /// Whether nodes and clients speak TLS.
     pub tls: bool,
@@ -203,7 +203,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts the node in its own process group. Ctrl-C then reaches only `tollgate dev`, which stops the nodes gracefully.
+    /// Starts the node in its own process group. Ctrl-C then reaches only `tollgate dev`, which stops the
+    /// nodes gracefully.
     pub fn start(layout: &Layout, id: NodeId) -> Result<Node, Failure> {
         let failed = |error: io::Error| Failure::new(format!("cannot start node {id}: {error}"));
         let program = env::current_exe().map_err(failed)?;

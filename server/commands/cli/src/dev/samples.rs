@@ -18,7 +18,8 @@ pub async fn create(client: &Client) -> Result<Vec<String>, Failure> {
         names.push(sample.name.clone());
         let plan = ResourcePlan::compute(client, sample).await?;
         match plan.create_if_missing(client).await {
-            // A conflict counts as success: an earlier attempt, whose response was lost, already created the resource.
+            // A conflict counts as success: an earlier attempt, whose response was lost, already created the
+            // resource.
             Ok(()) | Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -26,8 +27,9 @@ pub async fn create(client: &Client) -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
-/// Starts a proxy for the samples whose presets have a fixed URL, and returns it with a line for the welcome text. A failure,
-/// such as a port in use, only changes that line, because the nodes are useful without the proxy.
+/// Starts a proxy for the samples whose presets have a fixed URL, and returns it with a line for the welcome
+/// text. A failure, such as a port in use, only changes that line, because the nodes are useful without the
+/// proxy.
 pub async fn start_proxy(
     mut setup: Setup,
     client: &Client,

@@ -53,7 +53,8 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
 /// Explains why an instance's history shows the totals of its template, or why the history may be empty.
 fn template_note(resource: &Resource, history: &GetHistoryResponse) -> Option<String> {
     let Resource { name, template, .. } = resource;
-    // A template such as `hubspot/*` counts its instances, and an instance names its template. Other resources do neither.
+    // A template such as `hubspot/*` counts its instances, and an instance names its template. Other
+    // resources do neither.
     let is_template = resource.instances.is_some();
     let template = if is_template { name } else { template };
     if template.is_empty() {

@@ -1,6 +1,7 @@
 //! The history as tables.
 //!
-//! The period is divided into steps of equal length, and each series, such as `calls`, has one value for each step.
+//! The period is divided into steps of equal length, and each series, such as `calls`, has one value for each
+//! step.
 
 use std::{
     cmp::Reverse,
@@ -15,8 +16,8 @@ use super::super::{
     table::{table, thousands},
 };
 
-/// The maximum number of rows in a resource's timeline, and of characters in a sparkline. Both are small enough to read
-/// at a glance.
+/// The maximum number of rows in a resource's timeline, and of characters in a sparkline. Both are small
+/// enough to read at a glance.
 const ROWS: usize = 12;
 const SPARKLINE_CELLS: usize = 24;
 
@@ -114,7 +115,8 @@ fn figures(resource: &ResourceHistory, steps: Range<usize>) -> [String; 6] {
     [calls, throttled, client_errors, server_errors, timeouts, thousands(waiting)]
 }
 
-/// Returns the values in a range of time steps. A series that is all zeros arrives as an empty list, and gives an empty slice.
+/// Returns the values in a range of time steps. A series that is all zeros arrives as an empty list, and
+/// gives an empty slice.
 fn within<'v>(values: &'v [u64], steps: &Range<usize>) -> &'v [u64] {
     values.get(steps.clone()).unwrap_or_default()
 }

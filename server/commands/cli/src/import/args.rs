@@ -36,11 +36,13 @@ pub struct Args {
     #[arg(long)]
     pub merge: bool,
 
-    /// Send nothing. Show the first requests, the number of calls, the quota that they use, and the expected end.
+    /// Send nothing. Show the first requests, the number of calls, the quota that they use, and the expected
+    /// end.
     #[arg(long)]
     pub dry_run: bool,
 
-    /// The import's name: its consumer is import/NAME [default: the file's name, or the import that wrote it].
+    /// The import's name: its consumer is import/NAME [default: the file's name, or the import that wrote
+    /// it].
     #[arg(long)]
     pub name: Option<String>,
 
@@ -48,7 +50,8 @@ pub struct Args {
     #[arg(long, short = 'X', default_value = "POST", help_heading = "Request options")]
     method: String,
 
-    /// JSON whose strings can have {COLUMN}, or @FILE [default: an object with a field for each column that PATH does not use].
+    /// JSON whose strings can have {COLUMN}, or @FILE [default: an object with a field for each column that
+    /// PATH does not use].
     #[arg(long, value_name = "JSON", value_parser = text_or_file, help_heading = "Request options", conflicts_with_all = ["rename", "skip"])]
     body: Option<String>,
 
@@ -72,7 +75,8 @@ pub struct Args {
     #[arg(long = "header", short = 'H', value_name = "HEADER", value_parser = parse_header, help_heading = "Request options")]
     headers: Vec<(String, String)>,
 
-    /// A column whose values identify the rows. An edited row is then recognised, and creates no second record.
+    /// A column whose values identify the rows. An edited row is then recognised, and creates no second
+    /// record.
     #[arg(long, value_name = "COLUMN", help_heading = "Rerun options")]
     pub key: Option<String>,
 
@@ -88,7 +92,8 @@ pub struct Args {
     #[arg(long, help_heading = "Rerun options")]
     pub yes: bool,
 
-    /// Send all rows again, including those that have succeeded. Runs with the same TAG, such as a date, repeat nothing.
+    /// Send all rows again, including those that have succeeded. Runs with the same TAG, such as a date,
+    /// repeat nothing.
     #[arg(long, value_name = "TAG", help_heading = "Rerun options")]
     pub repeat: Option<String>,
 
@@ -112,7 +117,8 @@ pub struct Args {
     #[arg(long, value_name = "COLUMN", help_heading = "File options")]
     skip_filled: Option<String>,
 
-    /// A field of the response to add as the column tollgate_NAME, such as person.email or email=person.email. Can be repeated.
+    /// A field of the response to add as the column tollgate_NAME, such as person.email or
+    /// email=person.email. Can be repeated.
     #[arg(long = "field", value_name = "FIELD", default_value = "id", help_heading = "File options")]
     pub fields: Vec<Field>,
 
@@ -146,7 +152,8 @@ impl Args {
         }
     }
 
-    /// The file's name without its extension and without the `.results` suffix: `leads` for `leads.results.2.csv`.
+    /// The file's name without its extension and without the `.results` suffix: `leads` for
+    /// `leads.results.2.csv`.
     pub fn original_stem(&self) -> String {
         let stem = self.file_stem();
         match stem.rsplit_once(".results") {
@@ -156,15 +163,15 @@ impl Args {
         }
     }
 
-    /// The consumer name that labels the import's calls. It comes from `--name`, or else from `from_results` (a name that was
-    /// derived from a results file), or else from the file's name.
+    /// The consumer name that labels the import's calls. It comes from `--name`, or else from `from_results`
+    /// (a name that was derived from a results file), or else from the file's name.
     pub fn consumer(&self, from_results: Option<String>) -> String {
         let name = self.name.clone().or(from_results).unwrap_or_else(|| self.original_stem());
         Args::consumer_named(&name)
     }
 
-    /// Turns a name such as `My Leads` into the consumer `import/my-leads`. Removes the characters that need quotes in a shell
-    /// or that a filter reads as a pattern, and shortens a long name.
+    /// Turns a name such as `My Leads` into the consumer `import/my-leads`. Removes the characters that need
+    /// quotes in a shell or that a filter reads as a pattern, and shortens a long name.
     pub fn consumer_named(name: &str) -> String {
         let words = name
             .trim_start_matches("import/")

@@ -1,11 +1,12 @@
-//! Decides from the facts about one row whether it is sent. The [`survey`](super::survey) adds what only the whole file can show.
+//! Decides from the facts about one row whether it is sent. The [`survey`](super::survey) adds what only the
+//! whole file can show.
 //!
-//! Users run `tollgate import` repeatedly on the same file, and a rerun must not create a record twice or pay for a lookup
-//! twice. Three sources can show that a row was sent before: the proxy's stored calls, the input itself if it is the results
-//! file of an earlier run (`listed`), and other results files (`archived`).
+//! Users run `tollgate import` repeatedly on the same file, and a rerun must not create a record twice or pay
+//! for a lookup twice. Three sources can show that a row was sent before: the proxy's stored calls, the input
+//! itself if it is the results file of an earlier run (`listed`), and other results files (`archived`).
 //!
-//! A row's *key* is the idempotency key by which the proxy finds an earlier call. Two requests share a key only if they are the
-//! same, unless the user chooses the key with `--key`.
+//! A row's *key* is the idempotency key by which the proxy finds an earlier call. Two requests share a key
+//! only if they are the same, unless the user chooses the key with `--key`.
 
 use tollgate_import::ListedState;
 use tollgate_proxy_api::{calls::CallState, imports::CallKind};
@@ -29,7 +30,8 @@ pub struct StoredCall {
 }
 
 impl StoredCall {
-    /// Whether the call has some version of the row. Another import's call with other content only shares the row's key.
+    /// Whether the call has some version of the row. Another import's call with other content only shares the
+    /// row's key.
     pub fn is_version_of_row(self) -> bool {
         self.has_same_request || self.is_of_this_import
     }
@@ -46,7 +48,8 @@ pub struct RowHistory {
     pub stored_call: Option<StoredCall>,
     /// The row's state, if the input is a file of results.
     pub listed: Option<ListedState>,
-    /// The input names a call for the row that has failed or will be cancelled, and that no later run has replaced.
+    /// The input names a call for the row that has failed or will be cancelled, and that no later run has
+    /// replaced.
     pub can_replace_listed_call: bool,
     /// The version of the row that other files of results list as sent.
     pub archived: Option<Version>,
@@ -81,13 +84,15 @@ pub enum Action {
 /// A reason to ask the user before a row is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Risk {
-    /// No earlier call matches the row. The row is either new, or an edited version of a row that was already sent.
+    /// No earlier call matches the row. The row is either new, or an edited version of a row that was already
+    /// sent.
     Unrecognised,
     /// Results list the row as sent, but the proxy has no call with its request.
     OnlyInResults,
     /// Another import has sent another request with the row's `--key`.
     KeyTaken,
-    /// Sending the row would cancel a waiting call with other content, which has the same `--key` or writes to the same record.
+    /// Sending the row would cancel a waiting call with other content, which has the same `--key` or writes
+    /// to the same record.
     OldVersionWaits,
     /// The lookup's result has expired, and the vendor would charge again.
     PaidAgain,
@@ -114,8 +119,8 @@ impl RowHistory {
         }
     }
 
-    /// The stored call, if the vendor has performed it or may yet perform it. `related_call` narrows this result, and
-    /// `identical_call` narrows it further.
+    /// The stored call, if the vendor has performed it or may yet perform it. `related_call` narrows this
+    /// result, and `identical_call` narrows it further.
     pub fn effective_call(&self) -> Option<StoredCall> {
         self.stored_call.filter(|stored_call| !stored_call.has_failed_or_is_stuck())
     }
@@ -130,14 +135,14 @@ impl RowHistory {
         self.effective_call().filter(|call| call.has_same_request)
     }
 
-    /// Whether the input says that the vendor may have performed the row. A listed call that the row can replace, because it
-    /// has failed since, does not count.
+    /// Whether the input says that the vendor may have performed the row. A listed call that the row can
+    /// replace, because it has failed since, does not count.
     pub fn is_listed_as_sent(&self) -> bool {
         self.listed.is_some_and(|state| state != ListedState::NotPerformed) && !self.can_replace_listed_call
     }
 
-    /// Decides about a row that creates a record. A repeat would create a duplicate, so only a row whose last call is known to
-    /// have had no effect is certain to be sent.
+    /// Decides about a row that creates a record. A repeat would create a duplicate, so only a row whose last
+    /// call is known to have had no effect is certain to be sent.
     fn decide_create(&self) -> Decision {
         if self.identical_call().is_some() {
             return Decision::Certain(Action::SentEarlier);
@@ -155,23 +160,26 @@ impl RowHistory {
         match self.archived {
             Some(Version::Same) => ask(Risk::OnlyInResults, Action::SentEarlier),
             Some(Version::Other) => ask(Risk::OnlyInResults, Action::Changed),
-            // Every new row ends here. The survey drops the risk if the whole file shows that the row is no edit.
+            // Every new row ends here. The survey drops the risk if the whole file shows that the row is no
+            // edit.
             None => ask(Risk::Unrecognised, Action::LeaveOut),
         }
     }
 
-    /// Decides about a row that overwrites a record. An edited row is normally sent, because it cannot create a duplicate.
+    /// Decides about a row that overwrites a record. An edited row is normally sent, because it cannot create
+    /// a duplicate.
     fn decide_update(&self) -> Decision {
         match self.effective_call() {
             Some(stored_call) if stored_call.has_same_request => Decision::Certain(Action::SentEarlier),
-            // The input lists the row as sent, but no stored call matches it. Ask, because the difference may be a deliberate
-            // edit, or damage by a spreadsheet program.
+            // The input lists the row as sent, but no stored call matches it. Ask, because the difference may
+            // be a deliberate edit, or damage by a spreadsheet program.
             _ if self.is_listed_as_sent() => ask(Risk::OnlyInResults, Action::Changed),
             _ => Decision::Certain(Action::Send),
         }
     }
 
-    /// Decides about a row that only reads. Reuses an earlier result if possible, and asks before paying for a lookup again.
+    /// Decides about a row that only reads. Reuses an earlier result if possible, and asks before paying for
+    /// a lookup again.
     fn decide_lookup(&self) -> Decision {
         if let Some(same_lookup) = self.identical_call() {
             let is_result_available = !same_lookup.is_erased || self.has_result;
@@ -202,8 +210,8 @@ impl RowHistory {
         if is_free { Decision::Certain(Action::Send) } else { ask(risk, Action::LeaveOut) }
     }
 
-    /// Whether the row's last call is known to have had no effect. A superseded call proves nothing, because the call that
-    /// replaced it may have succeeded.
+    /// Whether the row's last call is known to have had no effect. A superseded call proves nothing, because
+    /// the call that replaced it may have succeeded.
     fn last_call_had_no_effect(&self) -> bool {
         let last_call = self.stored_call.filter(|stored_call| !stored_call.is_superseded);
         last_call.is_some_and(StoredCall::has_failed_or_is_stuck) || self.can_replace_listed_call

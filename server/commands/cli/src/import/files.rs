@@ -1,5 +1,6 @@
-//! Manages the results files of `tollgate import`. A results file is a copy of the input with each row's outcome added, such as
-//! `leads.results.csv` for `leads.csv`. Later runs read these files to learn which rows were already sent.
+//! Manages the results files of `tollgate import`. A results file is a copy of the input with each row's
+//! outcome added, such as `leads.results.csv` for `leads.csv`. Later runs read these files to learn which
+//! rows were already sent.
 
 use std::{
     cmp::Reverse,
@@ -23,8 +24,8 @@ pub struct ResultsFile {
     pub path: PathBuf,
     /// The temporary file that is written first, and renamed to `path` when it is complete.
     pub draft: PathBuf,
-    /// The backup name for an existing file at `path`, which may hold the user's corrections or results that the proxy has
-    /// erased. With `None`, the existing file is overwritten.
+    /// The backup name for an existing file at `path`, which may hold the user's corrections or results that
+    /// the proxy has erased. With `None`, the existing file is overwritten.
     backup: Option<PathBuf>,
 }
 
@@ -45,9 +46,9 @@ pub fn warn_of_workbook_name(args: &Args, is_json: bool) {
 }
 
 impl ResultsFile {
-    /// Chooses the paths, and checks that they are writable. An existing file is normally backed up. A file named by
-    /// `--results` is backed up only if `lacks_created_rows`, which means that earlier results have record ids that the new
-    /// results will lack.
+    /// Chooses the paths, and checks that they are writable. An existing file is normally backed up. A file
+    /// named by `--results` is backed up only if `lacks_created_rows`, which means that earlier results have
+    /// record ids that the new results will lack.
     pub fn prepare(args: &Args, is_json: bool, lacks_created_rows: bool) -> Result<ResultsFile, Failure> {
         // If the input is itself a results file, take the next number, so that the input is not overwritten.
         let number = number_of_input(args).map_or(FIRST_NUMBER, |number| number.saturating_add(1));
@@ -132,7 +133,8 @@ pub fn recent_results(args: &Args, is_json: bool) -> Vec<PathBuf> {
     )
 }
 
-/// The files with the directory and the extension of `path`. A directory that cannot be listed counts as empty.
+/// The files with the directory and the extension of `path`. A directory that cannot be listed counts as
+/// empty.
 fn files_beside(path: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let directory = path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
@@ -166,7 +168,8 @@ fn default_path(args: &Args, is_json: bool, number: u32) -> PathBuf {
     path_from_input(args, is_json, &number_suffix(number))
 }
 
-/// The path of a backup without `--results`: `leads.results.earlier.csv` for number 1, then `leads.results.earlier.2.csv`.
+/// The path of a backup without `--results`: `leads.results.earlier.csv` for number 1, then
+/// `leads.results.earlier.2.csv`.
 fn default_backup_path(args: &Args, is_json: bool, number: u32) -> PathBuf {
     path_from_input(args, is_json, &format!(".earlier{}", number_suffix(number)))
 }
@@ -179,7 +182,8 @@ fn number_suffix(number: u32) -> String {
     if number == FIRST_NUMBER { String::new() } else { format!(".{number}") }
 }
 
-/// The input's own number, if it is a results file: 1 for `leads.results.csv`, and 2 for `leads.results.2.csv`.
+/// The input's own number, if it is a results file: 1 for `leads.results.csv`, and 2 for
+/// `leads.results.2.csv`.
 fn number_of_input(args: &Args) -> Option<u32> {
     let file_stem = args.file_stem();
     let suffix = file_stem.strip_prefix(&format!("{}.results", args.original_stem()))?;
@@ -196,7 +200,8 @@ fn path_from_input(args: &Args, is_json: bool, suffix: &str) -> PathBuf {
         .extension()
         .map_or(if is_json { "jsonl" } else { "csv" }.into(), |extension| extension.to_string_lossy());
     let name = format!("{}.results{suffix}.{ending}", args.original_stem());
-    // Use the working directory if the input is a pipe such as /dev/fd/63, beside which no file can be created.
+    // Use the working directory if the input is a pipe such as /dev/fd/63, beside which no file can be
+    // created.
     if args.file.is_file() { args.file.with_file_name(name) } else { name.into() }
 }
 

@@ -1,4 +1,5 @@
-//! `tollgate import`: sends the rows of a file as deferred calls, and writes the file back with their results.
+//! `tollgate import`: sends the rows of a file as deferred calls, and writes the file back with their
+//! results.
 //!
 //! The command is an ordinary caller of the proxy. Its only state is in the files of results.
 //!
@@ -73,7 +74,8 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
         return Err(questions::unanswered_error(&open_questions, &plan));
     }
 
-    // `lacks_created_rows`: earlier results list created records that this input lacks, so overwriting would lose their ids.
+    // `lacks_created_rows`: earlier results list created records that this input lacks, so overwriting would
+    // lose their ids.
     let file = ResultsFile::prepare(&args, sheet.is_json(), plan.lacks_created_rows)?;
     let mut sender = Sender { rows: &rows, plan, screen: Screen::new(output), keeps_going: args.keep_going };
     let result_unless_interrupted = tokio::select! {
@@ -99,13 +101,14 @@ async fn send_and_report(
     let early_stop = send_with_replanning(sender).await?;
     let requests_after = sender.backlog_total(|backlog| backlog.requests).await?;
     let mut summary = report::write(file, rows, &sender.plan, &args.fields, &mut sender.screen).await?;
-    // `summary.requests` was counted from the rows, and omits batches and retries. The proxy's count can be too low as well,
-    // because it starts again when all failed calls of a backlog are replaced. So use the higher one.
+    // `summary.requests` was counted from the rows, and omits batches and retries. The proxy's count can be
+    // too low as well, because it starts again when all failed calls of a backlog are replaced. So use the
+    // higher one.
     summary.requests = summary.requests.max(requests_after.saturating_sub(requests_before));
     sender.screen.erase();
 
-    // After an early stop, write the results only if the vendor may have performed some row. Those results must be saved,
-    // because the proxy erases them later.
+    // After an early stop, write the results only if the vendor may have performed some row. Those results
+    // must be saved, because the proxy erases them later.
     let may_have_performed_rows = summary.count("succeeded") + summary.count("unknown") > 0;
     if early_stop.is_none() || may_have_performed_rows {
         if let Some(kept) = file.publish()? {
@@ -122,8 +125,8 @@ async fn send_and_report(
     Ok(summary.exit_code(args.keep_going))
 }
 
-/// Sends the rows, and plans again whenever the plan becomes outdated. Returns the reason if the run has stopped early. Unlike
-/// after an error, the results can then still be written.
+/// Sends the rows, and plans again whenever the plan becomes outdated. Returns the reason if the run has
+/// stopped early. Unlike after an error, the results can then still be written.
 async fn send_with_replanning(sender: &mut Sender<'_>) -> Result<Option<Failure>, Failure> {
     let rows = sender.rows;
     loop {
@@ -185,8 +188,8 @@ fn plan_notes(args: &Args, plan: &Plan) -> Vec<String> {
     plan_notes
 }
 
-/// The message after Ctrl-C, which says how to continue or cancel the import. `consumer` is the name under which the import
-/// makes its calls, such as `import/leads`.
+/// The message after Ctrl-C, which says how to continue or cancel the import. `consumer` is the name under
+/// which the import makes its calls, such as `import/leads`.
 fn interruption_message(consumer: &str, plan: &Plan, keeps_results_for: Duration) -> String {
     let state = match plan.count(Action::Send) {
         0 => "The import keeps running. Run the same command again to get the results.".to_owned(),

@@ -1,7 +1,7 @@
 //! The outcome of a [survey](super::survey): what happens to each row.
 //!
-//! The survey compares the input of `tollgate import` with earlier runs. An import is identified by its consumer name, such as
-//! `import/leads`.
+//! The survey compares the input of `tollgate import` with earlier runs. An import is identified by its
+//! consumer name, such as `import/leads`.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,13 @@ pub struct Plan {
     pub imports: BTreeSet<String>,
     /// The imports of which the file is a new version. Their failed calls may be old versions of its rows.
     pub superseded_imports: Vec<String>,
-    /// The number of rows that earlier runs have sent, but that match no row of this file. They were edited or removed.
+    /// The number of rows that earlier runs have sent, but that match no row of this file. They were edited
+    /// or removed.
     pub missing_sent_rows: u64,
     /// The proxy has forgotten the keys of some of those rows.
     pub has_expired_keys: bool,
-    /// Earlier results list created records that have no row in this file. Overwriting those results would lose their ids.
+    /// Earlier results list created records that have no row in this file. Overwriting those results would
+    /// lose their ids.
     pub lacks_created_rows: bool,
     /// Some row of the file was sent with this run's credential before.
     pub was_credential_used_before: bool,
@@ -48,7 +50,8 @@ pub struct Entry {
     pub call: Option<CallId>,
     /// The state of `call` at the survey, or when this run submitted it.
     pub last_known_state: Option<CallState>,
-    /// The file in which an earlier run wrote the row's result. That result is copied if the proxy has erased the call.
+    /// The file in which an earlier run wrote the row's result. That result is copied if the proxy has erased
+    /// the call.
     pub earlier_result_source: Option<ResultSource>,
     /// That earlier result has a column for each `--field`.
     pub has_earlier_fields: bool,
@@ -58,7 +61,8 @@ pub struct Entry {
     pub is_sent_only_according_to_input: bool,
     /// A waiting call that must be cancelled before the row is sent.
     pub call_to_cancel: Option<CallId>,
-    /// An earlier call that must give up its idempotency key, so that the row can be sent again under that key.
+    /// An earlier call that must give up its idempotency key, so that the row can be sent again under that
+    /// key.
     pub replaces: Option<CallId>,
     /// The row uses a key that is specific to this import, because another import has taken its usual key.
     pub has_import_scoped_key: bool,
@@ -85,7 +89,8 @@ pub enum ResultSource {
 }
 
 impl Entry {
-    /// The entry of a row without a request, of which only `action` matters. Other entries take their defaults from it.
+    /// The entry of a row without a request, of which only `action` matters. Other entries take their
+    /// defaults from it.
     pub const SKIPPED: Entry = Entry {
         number: 0,
         kind: CallKind::Create,
@@ -125,14 +130,15 @@ impl Entry {
             Action::Send => true,
             // For a risky row, this action was the user's answer, which stands.
             Action::SentEarlier => self.doubt.is_none(),
-            // Suppose that rows 1 and 2 update one record, and row 1 was cancelled and is sent again. Then row 2 must be
-            // sent again too, so that its values are written last.
+            // Suppose that rows 1 and 2 update one record, and row 1 was cancelled and is sent again. Then
+            // row 2 must be sent again too, so that its values are written last.
             Action::SentNow => fresh_entry.action == Action::Send && self.kind.is_update(),
             Action::Skip | Action::Changed | Action::LeaveOut => false,
         }
     }
 
-    /// Whether sending the row would cancel a waiting call that has other content, but the same `--key` or the same record.
+    /// Whether sending the row would cancel a waiting call that has other content, but the same `--key` or
+    /// the same record.
     fn cancels_old_version(&self) -> bool {
         self.risk() == Some(Risk::OldVersionWaits)
     }
@@ -176,13 +182,15 @@ impl Plan {
             }
             *entry = fresh_entry;
         }
-        // Supersede nothing once this run has sent rows, because that would also mark this run's own failed calls as outdated.
+        // Supersede nothing once this run has sent rows, because that would also mark this run's own failed
+        // calls as outdated.
         if has_sent {
             self.superseded_imports.clear();
         }
     }
 
-    /// The waiting calls that must be cancelled before the rows are sent, oldest first and without duplicates.
+    /// The waiting calls that must be cancelled before the rows are sent, oldest first and without
+    /// duplicates.
     pub fn calls_to_cancel(&self) -> Vec<CallId> {
         let ids: BTreeSet<_> =
             self.entries_with(Action::Send).filter_map(|entry| entry.call_to_cancel).collect();

@@ -1,8 +1,9 @@
-//! The steps of `tollgate import` before anything is sent, in their order: read the input, map its rows to requests, adapt those
-//! to the vendor's body format, and compare them with earlier runs to make a plan.
+//! The steps of `tollgate import` before anything is sent, in their order: read the input, map its rows to
+//! requests, adapt those to the vendor's body format, and compare them with earlier runs to make a plan.
 //!
-//! A run sends its rows to a *target*: a method, a path and an account. Earlier results come from two places. The *listed results*
-//! are in the input's own columns, if it is a results file. The *archive* has the rows that other results files list as sent.
+//! A run sends its rows to a *target*: a method, a path and an account. Earlier results come from two places.
+//! The *listed results* are in the input's own columns, if it is a results file. The *archive* has the rows
+//! that other results files list as sent.
 
 use std::{
     collections::BTreeMap,
@@ -45,7 +46,8 @@ pub fn map_rows<'s>(sheet: &'s Sheet, args: &Args) -> Result<Rows<'s>, Failure> 
     let mapping = Mapping::new(sheet, args.options()).map_err(|problem| invalid_file(args, &problem))?;
     let mut label = RunLabel {
         target: RunLabel::target(&mapping, args.subject()),
-        // The name is filled in below, because it can come from the listed results, which are found by the label.
+        // The name is filled in below, because it can come from the listed results, which are found by the
+        // label.
         import: String::new(),
         variant: mapping.variant(),
         tag: args.repeat.as_deref().unwrap_or("").to_owned(),
@@ -81,8 +83,9 @@ struct InputOrigin {
     has_results_of_other_target: bool,
 }
 
-/// If the input is a results file, continues the import that wrote it. If those results are for another target, as when a list
-/// goes through several vendors in turn, starts a new import that is named after the file.
+/// If the input is a results file, continues the import that wrote it. If those results are for another
+/// target, as when a list goes through several vendors in turn, starts a new import that is named after the
+/// file.
 fn input_origin(sheet: &Sheet, listed_results: &ListedResults, args: &Args) -> InputOrigin {
     let mut import_name = None;
     let mut has_results_of_other_target = false;
@@ -100,8 +103,8 @@ fn input_origin(sheet: &Sheet, listed_results: &ListedResults, args: &Args) -> I
     InputOrigin { import_name, has_results_of_other_target }
 }
 
-/// Sends the first row to the proxy as a dry run, and adjusts `rows` to the vendor's body format and the caller's team. Returns
-/// how long the proxy keeps results.
+/// Sends the first row to the proxy as a dry run, and adjusts `rows` to the vendor's body format and the
+/// caller's team. Returns how long the proxy keeps results.
 pub async fn adapt_to_proxy(rows: &mut Rows<'_>) -> Result<Duration, Failure> {
     let first_row = next_chunk(&mut rows.keyed()?, 1)?;
     let calls = first_row.iter().map(|keyed| rows.usual_call(keyed)).collect();
@@ -113,7 +116,8 @@ pub async fn adapt_to_proxy(rows: &mut Rows<'_>) -> Result<Duration, Failure> {
         rows.mapping.put_fields_at(json_pointer);
     }
     rows.mapping.clear_with_null(findings.clears_with_null);
-    // This mapping recognises the rows that Tollgate 0.5.0 has sent. Derive it last, because it depends on the two settings above.
+    // This mapping recognises the rows that Tollgate 0.5.0 has sent. Derive it last, because it depends on
+    // the two settings above.
     rows.mapping_of_0_5 = rows.mapping.as_in_0_5();
     rows.team = findings.team;
     findings.keeps_results_seconds.map(Duration::from_secs).ok_or_else(outdated_proxy_error)
@@ -123,16 +127,16 @@ pub async fn adapt_to_proxy(rows: &mut Rows<'_>) -> Result<Duration, Failure> {
 pub async fn make_plan(rows: &mut Rows<'_>, row_count: usize, args: &Args) -> Result<Plan, Failure> {
     let own_paths = files::earlier_results(args, rows.sheet.is_json());
     read_earlier_results(rows, own_paths.clone(), args);
-    // Treat the imports in those results as earlier runs of this import. Skip this with `--name`, which may mark an unrelated
-    // list.
+    // Treat the imports in those results as earlier runs of this import. Skip this with `--name`, which may
+    // mark an unrelated list.
     if args.name.is_none() {
         rows.own_imports
             .extend(rows.archive.rows().iter().filter_map(|row| row.listed_result.import.clone()));
     }
     let plan = survey::plan_rows(rows, row_count).await?;
 
-    // If other imports have sent some of the rows, this file may be a copy of their input. Load their results too, which may
-    // have the ids of the created records, and plan again.
+    // If other imports have sent some of the rows, this file may be a copy of their input. Load their results
+    // too, which may have the ids of the created records, and plan again.
     let other_imports = &plan.imports - &rows.own_imports;
     let mut paths = files::results_of(&other_imports, args, rows.sheet.is_json());
     // The list's last export may have had any name, and its results can show whether a key is new.

@@ -1,6 +1,7 @@
 //! `tollgate import --dry-run`: what an import would do.
 //!
-//! The `Plan` says what happens to each row of the file. The proxy adds an estimate of the quota and the time that this needs.
+//! The `Plan` says what happens to each row of the file. The proxy adds an estimate of the quota and the time
+//! that this needs.
 
 use serde::Serialize;
 use serde_json::json;
@@ -63,8 +64,8 @@ pub async fn show(
         body: &example.request.body,
     });
 
-    // Give the proxy each example as a call with the row's own request and idempotency key. The proxy assumes that all calls are
-    // like the first, so there is no estimate if no row is left to send.
+    // Give the proxy each example as a call with the row's own request and idempotency key. The proxy assumes
+    // that all calls are like the first, so there is no estimate if no row is left to send.
     let example_calls = examples.iter().map(|example| rows.usual_call(example)).collect();
     let proxy_findings = rows.estimate(example_calls, plan.requests()).await?.plan;
     let estimate = proxy_findings.as_ref().and_then(|findings| findings.estimate.as_ref());
@@ -84,7 +85,8 @@ pub async fn show(
     output.print(|| text(&preview, unanswered_questions), || json!(preview))
 }
 
-/// The first `SHOWN_REQUESTS` rows that the plan sends. A `KeyedRow` is a row with its request and its idempotency key.
+/// The first `SHOWN_REQUESTS` rows that the plan sends. A `KeyedRow` is a row with its request and its
+/// idempotency key.
 fn first_rows_to_send(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<KeyedRow>, Failure> {
     let mut rows_to_send = rows.keyed()?.filter(|row| match row {
         Ok(row) => plan.entries[row.index].action == Action::Send,

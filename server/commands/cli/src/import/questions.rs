@@ -1,8 +1,8 @@
-//! Asks the user of `tollgate import` whether to send rows that may have been sent before. There is one question for each kind
-//! of risk. The answer comes from a flag such as `--yes`, or from the terminal.
+//! Asks the user of `tollgate import` whether to send rows that may have been sent before. There is one
+//! question for each kind of risk. The answer comes from a flag such as `--yes`, or from the terminal.
 //!
-//! The [`Plan`] has an entry for each row. A risky entry has a *doubt*: its [`Risk`], and a safe action in place of sending it.
-//! In the texts, a row is *handed over* when the proxy has stored its call.
+//! The [`Plan`] has an entry for each row. A risky entry has a *doubt*: its [`Risk`], and a safe action in
+//! place of sending it. In the texts, a row is *handed over* when the proxy has stored its call.
 
 use std::{
     collections::BTreeMap,
@@ -75,8 +75,8 @@ pub fn ask(plan: &mut Plan, args: &Args) -> Result<Vec<Question>, Failure> {
     Ok(open)
 }
 
-/// Keeps the rows that a question is about from being sent. `OtherCredential` needs no change, because its rows are
-/// already planned as `Action::SentEarlier`.
+/// Keeps the rows that a question is about from being sent. `OtherCredential` needs no change, because its
+/// rows are already planned as `Action::SentEarlier`.
 fn apply_safe_actions(plan: &mut Plan, topic: Topic) {
     for entry in &mut plan.entries {
         if let Some(doubt) = entry.doubt
@@ -87,7 +87,8 @@ fn apply_safe_actions(plan: &mut Plan, topic: Topic) {
     }
 }
 
-/// Takes the answer from the flags, or prompts for it. Returns `None` if no flag answers and prompting is not possible.
+/// Takes the answer from the flags, or prompts for it. Returns `None` if no flag answers and prompting is not
+/// possible.
 fn obtain_choice(question: &Question, args: &Args) -> Result<Option<Choice>, Failure> {
     if args.skip_doubtful || (args.same_account && question.topic == Topic::OtherCredential) {
         return Ok(Some(Choice::Safe));

@@ -3,10 +3,11 @@
 //! This is the last of three steps that use the plan, which has one entry for each row:
 //!
 //! 1. The module `survey` compares the row with earlier runs of the import, and chooses its `Action`.
-//! 2. `send.rs` submits each row that is marked `Send` to the proxy, and marks it `SentNow`. A row that is still marked `Send`
-//!    afterwards was not submitted, so it is reported as cancelled.
-//! 3. This module fetches the current result of the row's call. If the proxy has erased the call, the outcome comes from the state
-//!    that step 1 or 2 saved in the entry, and from the results that an earlier run wrote.
+//! 2. `send.rs` submits each row that is marked `Send` to the proxy, and marks it `SentNow`. A row that is
+//!    still marked `Send` afterwards was not submitted, so it is reported as cancelled.
+//! 3. This module fetches the current result of the row's call. If the proxy has erased the call, the outcome
+//!    comes from the state that step 1 or 2 saved in the entry, and from the results that an earlier run
+//!    wrote.
 
 use std::{
     collections::VecDeque,
@@ -30,8 +31,9 @@ use super::{
 };
 use crate::{Failure, calls::watch::Screen};
 
-/// Writes each row with its outcome to the temporary `output.draft`, and counts the outcomes. The caller publishes the file.
-/// `fields` are the response fields that become columns. `screen` shows a warning while the proxy is unavailable.
+/// Writes each row with its outcome to the temporary `output.draft`, and counts the outcomes. The caller
+/// publishes the file. `fields` are the response fields that become columns. `screen` shows a warning while
+/// the proxy is unavailable.
 pub async fn write(
     output: &ResultsFile,
     rows: &Rows<'_>,
@@ -46,11 +48,12 @@ pub async fn write(
     let mut writer =
         Results::begin(rows.sheet, fields, rows.label.to_string(), out).map_err(write_failure)?;
     let mut summary = Summary::default();
-    // Track the `--field`s that no response has, to warn about them. Leave out `id`: it is the default, and many responses lack
-    // it.
+    // Track the `--field`s that no response has, to warn about them. Leave out `id`: it is the default, and
+    // many responses lack it.
     let mut missing_fields: Vec<_> = fields.iter().filter(|field| field.name() != "id").collect();
     let wants_fields = !missing_fields.is_empty();
-    // Results are fetched a chunk ahead, in the order of the rows. Each row that has a call takes the next one from the front.
+    // Results are fetched a chunk ahead, in the order of the rows. Each row that has a call takes the next
+    // one from the front.
     let mut fetched = VecDeque::new();
     for (index, row) in rows.all()?.enumerate() {
         let row = row?;
@@ -103,8 +106,8 @@ fn warn_about_missing_fields(missing_fields: &[&Field]) {
     }
 }
 
-/// Builds the outcome to write beside a row, or `None` if the row has no request. `result` is the result of the row's call, if
-/// the proxy still has it.
+/// Builds the outcome to write beside a row, or `None` if the row has no request. `result` is the result of
+/// the row's call, if the proxy still has it.
 fn row_outcome(
     rows: &Rows<'_>,
     row: &Row,
@@ -124,8 +127,8 @@ fn row_outcome(
         }
         Action::Changed => changed_outcome(earlier_cells(rows, row, entry)?, result),
         Action::SentEarlier | Action::SentNow => match result {
-            // The call was cancelled before this run, but is still linked to its row. That happens only if its outcome was
-            // unknown and a person then discarded it.
+            // The call was cancelled before this run, but is still linked to its row. That happens only if
+            // its outcome was unknown and a person then discarded it.
             Some(result) if result.state == CallState::Cancelled && !was_unfinished_in_this_run => {
                 without_response("unknown", "the call was cancelled, but the vendor may have performed it")
             }
@@ -139,8 +142,8 @@ fn row_outcome(
     Ok(Some(outcome))
 }
 
-/// The outcome of a row of which another version was sent. It shows that version's response fields, such as the record's id,
-/// but not its status.
+/// The outcome of a row of which another version was sent. It shows that version's response fields, such as
+/// the record's id, but not its status.
 fn changed_outcome(earlier: ResultCells, result: Option<CallResult>) -> Outcome {
     let mut outcome = without_response("changed", "not sent, because another version of the row was");
     outcome.earlier = earlier;
@@ -151,7 +154,8 @@ fn changed_outcome(earlier: ResultCells, result: Option<CallResult>) -> Outcome 
     outcome
 }
 
-/// The outcome of a row whose call the proxy has erased. `wants_fields` says that there is a `--field` other than `id`.
+/// The outcome of a row whose call the proxy has erased. `wants_fields` says that there is a `--field` other
+/// than `id`.
 fn expired_outcome(entry: &Entry, wants_fields: bool) -> Outcome {
     let is_write = entry.kind == CallKind::Create || entry.kind.is_update();
     let has_earlier_result = entry.earlier_result_source.is_some();
@@ -175,8 +179,8 @@ fn expired_outcome(entry: &Entry, wants_fields: bool) -> Outcome {
     }
 }
 
-/// The result columns that an earlier run wrote for this row. They are in the input file itself, or in another results file
-/// (the archive).
+/// The result columns that an earlier run wrote for this row. They are in the input file itself, or in
+/// another results file (the archive).
 fn earlier_cells(rows: &Rows<'_>, row: &Row, entry: &Entry) -> Result<ResultCells, Failure> {
     match entry.earlier_result_source {
         Some(ResultSource::Input) => Ok(ResultCells::of(rows.sheet, row)),

@@ -1,8 +1,10 @@
-//! Turns the rows of an import's input file (the sheet) into calls with idempotency keys, and wraps the proxy's routes that
-//! submit and look up those calls. All stages of `tollgate import` read the rows through this module.
+//! Turns the rows of an import's input file (the sheet) into calls with idempotency keys, and wraps the
+//! proxy's routes that submit and look up those calls. All stages of `tollgate import` read the rows through
+//! this module.
 //!
-//! A `Row` becomes a `KeyedRow`, and then a `RowCall`. It is *skipped* instead if it has nothing to send, or has a value in the
-//! `skip_filled` column. The proxy receives a `HandOver` with one `Listed` for each call, and responds with a `HandedOver`.
+//! A `Row` becomes a `KeyedRow`, and then a `RowCall`. It is *skipped* instead if it has nothing to send, or
+//! has a value in the `skip_filled` column. The proxy receives a `HandOver` with one `Listed` for each call,
+//! and responds with a `HandedOver`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,13 +34,15 @@ pub struct Rows<'s> {
     pub unusable: BTreeMap<u64, Unusable>,
     /// Converts a row into an HTTP request.
     pub mapping: Mapping<'s>,
-    /// The conversion that Tollgate 0.5.0 used, if it may differ. It is needed to recognise the rows that 0.5.0 has sent.
+    /// The conversion that Tollgate 0.5.0 used, if it may differ. It is needed to recognise the rows that
+    /// 0.5.0 has sent.
     pub mapping_of_0_5: Option<Mapping<'s>>,
     /// Reads the result columns of the input, if the input is the results file of an earlier run.
     pub listed_results: ListedResults,
     /// The rows that other results files list as sent.
     pub archive: Archive,
-    /// Whether the input has the results of an import to another target, as when a list goes through several vendors in turn.
+    /// Whether the input has the results of an import to another target, as when a list goes through several
+    /// vendors in turn.
     pub has_results_of_other_target: bool,
     /// Whether `--key` names a column that identifies the rows.
     pub has_key_column: bool,
@@ -46,7 +50,8 @@ pub struct Rows<'s> {
     pub headers: BTreeMap<String, String>,
     /// Identifies the import in results files, including its name, its target and its `--repeat` tag.
     pub label: RunLabel,
-    /// The name of this import, and the names in its earlier results files. They differ if the file was renamed.
+    /// The name of this import, and the names in its earlier results files. They differ if the file was
+    /// renamed.
     pub own_imports: BTreeSet<String>,
     /// The caller's team. Empty without one.
     pub team: String,
@@ -84,7 +89,8 @@ impl Rows<'_> {
     /// The rows that become calls, each with its request and its key. Skipped rows are left out.
     pub fn keyed(&self) -> Result<impl Iterator<Item = Result<KeyedRow, Failure>>, Failure> {
         let mut keys = self.new_key_generator();
-        // This is a second pass over the file, with one item for each row. It is empty without a mapping of 0.5.0.
+        // This is a second pass over the file, with one item for each row. It is empty without a mapping of
+        // 0.5.0.
         let second_pass = match &self.mapping_of_0_5 {
             Some(mapping) => {
                 Some(mapping.requests(self.new_key_generator()).map_err(|problem| self.invalid(&problem))?)
@@ -102,7 +108,8 @@ impl Rows<'_> {
         Ok(rows.filter_map(Result::transpose).map(|row| row.map_err(|problem| self.invalid(&problem))))
     }
 
-    /// Returns `None` for a skipped row. `row_in_0_5` has the request and the key that version 0.5.0 gave the row.
+    /// Returns `None` for a skipped row. `row_in_0_5` has the request and the key that version 0.5.0 gave the
+    /// row.
     fn add_request_and_key(
         &self,
         index: usize,
@@ -128,7 +135,8 @@ impl Rows<'_> {
 
     /// The call for a row with this request and this idempotency key.
     pub fn call(&self, keyed: &KeyedRow, request: &Request, key: &str) -> RowCall {
-        // The proxy sends calls with the same order one after another. The user's header overrides the row's own order.
+        // The proxy sends calls with the same order one after another. The user's header overrides the row's
+        // own order.
         let order = self.headers.get("tollgate-order").cloned().unwrap_or_else(|| request.order_header());
         let headers = Headers::from([
             ("tollgate-idempotency-key".to_owned(), key.to_owned()),
@@ -171,7 +179,8 @@ impl Rows<'_> {
         self.post(calls, HandOver { dry_run: true, ..HandOver::default() }).await
     }
 
-    /// Like `look_up`, but also asks for the quota and the time that this many `requests` like the first call would need.
+    /// Like `look_up`, but also asks for the quota and the time that this many `requests` like the first call
+    /// would need.
     pub async fn estimate(&self, calls: Vec<RowCall>, requests: u64) -> Result<HandedOver, Failure> {
         self.post(calls, HandOver { dry_run: true, estimate: Some(requests), ..HandOver::default() }).await
     }
@@ -188,8 +197,8 @@ impl Rows<'_> {
         Ok(imports)
     }
 
-    /// Fetches the results for a prefix of `ids`: as many as fit into one response, and at least one. An erased call gives
-    /// `None`.
+    /// Fetches the results for a prefix of `ids`: as many as fit into one response, and at least one. An
+    /// erased call gives `None`.
     pub async fn first_page_of_results(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
         let ids = ids.iter().take(CHUNK_ROWS).map(CallId::to_string).collect();
         let Results { results } = self.proxy.post("/results", &Ids { ids }).await?;
@@ -212,7 +221,8 @@ impl Rows<'_> {
         KeyGenerator::new(&self.label.import, &self.label.tag)
     }
 
-    /// Turns the proxy's complaint `calls[3]: …` into a message about that call's row. `None` for any other failure.
+    /// Turns the proxy's complaint `calls[3]: …` into a message about that call's row. `None` for any other
+    /// failure.
     fn attribute_to_row(&self, failure: &Failure, row_numbers: &[u64]) -> Option<Failure> {
         let (index, problem) = failure.message().strip_prefix("calls[")?.split_once("]: ")?;
         let number = row_numbers.get(index.parse::<usize>().ok()?)?;

@@ -1,7 +1,8 @@
-//! Executes a plan: submits the rows to the proxy as deferred calls, and waits until those calls have finished.
+//! Executes a plan: submits the rows to the proxy as deferred calls, and waits until those calls have
+//! finished.
 //!
-//! A new import starts with a trial of a few rows, so that a wrong mapping is noticed early. The plan also records
-//! the progress: once the proxy has accepted a row, its action changes from `Send` to `SentNow`.
+//! A new import starts with a trial of a few rows, so that a wrong mapping is noticed early. The plan also
+//! records the progress: once the proxy has accepted a row, its action changes from `Send` to `SentNow`.
 
 use std::ops::ControlFlow;
 
@@ -51,8 +52,8 @@ enum ChunkOutcome {
 }
 
 impl Sender<'_> {
-    /// Sends the planned rows and waits for them. If earlier calls must be cancelled first, does only that and returns
-    /// `PlanOutdated`.
+    /// Sends the planned rows and waits for them. If earlier calls must be cancelled first, does only that
+    /// and returns `PlanOutdated`.
     pub async fn run(&mut self) -> Result<SendOutcome, Failure> {
         let calls_to_cancel = self.plan.calls_to_cancel();
         if !calls_to_cancel.is_empty() {
@@ -69,7 +70,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Fetches this import's backlogs (the proxy's statistics of its calls), and sums the field that `counter` selects.
+    /// Fetches this import's backlogs (the proxy's statistics of its calls), and sums the field that
+    /// `counter` selects.
     pub async fn backlog_total(&mut self, counter: fn(&Backlog) -> u64) -> Result<u64, Failure> {
         let mut backlogs = wait::backlogs(self.rows, &self.plan, &mut self.screen).await?;
         backlogs.retain(|backlog| backlog.consumer == self.rows.label.import);
@@ -89,8 +91,8 @@ impl Sender<'_> {
         self.submit_in_chunks(total).await
     }
 
-    /// Returns the failure again if an earlier run stopped because its trial had only warnings. Otherwise a plain rerun would
-    /// bypass the trial.
+    /// Returns the failure again if an earlier run stopped because its trial had only warnings. Otherwise a
+    /// plain rerun would bypass the trial.
     async fn check_earlier_trial(&mut self, unsent_rows: u64) -> Result<Option<Failure>, Failure> {
         let earlier_calls = self.call_ids(Action::SentEarlier);
         let is_past_trial = earlier_calls.len() > TRIAL_ROWS;
@@ -176,8 +178,8 @@ impl Sender<'_> {
         row
     }
 
-    /// Whether one of this run's newest calls is cancelled. Updates `cancelled_count`, the import's last known number of
-    /// cancelled calls, and inspects the calls only if that number has grown.
+    /// Whether one of this run's newest calls is cancelled. Updates `cancelled_count`, the import's last
+    /// known number of cancelled calls, and inspects the calls only if that number has grown.
     async fn detect_cancellation(&mut self, cancelled_count: &mut u64) -> Result<bool, Failure> {
         let before = *cancelled_count;
         *cancelled_count = self.backlog_total(|backlog| backlog.cancelled).await?;
@@ -217,7 +219,8 @@ impl Sender<'_> {
     ) -> Result<SendOutcome, Failure> {
         let calls_of_this_run = self.call_ids(Action::SentNow);
         if !calls_of_this_run.contains(&call) {
-            // The call has the credential of an earlier run. Cancel it and plan again, because this run's credential may work.
+            // The call has the credential of an earlier run. Cancel it and plan again, because this run's
+            // credential may work.
             self.cancel_calls(&[call]).await?;
             return Ok(SendOutcome::PlanOutdated);
         }
@@ -226,7 +229,8 @@ impl Sender<'_> {
             .retry_while_unavailable(async || self.rows.results_without_bodies(&calls_of_this_run).await)
             .await?;
         if results.iter().flatten().any(|result| result.state == CallState::Succeeded) {
-            // Leave the other rows waiting. The credential has worked before, so the account may only have run out of credit.
+            // Leave the other rows waiting. The credential has worked before, so the account may only have
+            // run out of credit.
             return Ok(SendOutcome::Stopped(Failure::new(format!("the import is paused: {}", pause.message)).advise(
                 "The other rows wait in the proxy. Correct the cause, and run the command again. With a new token, add --same-account.",
             )));
@@ -257,8 +261,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Cancels the calls that wait, and lets the calls in flight end. Cancels the newest first, because cancelling an older
-    /// call would let the proxy send the calls that wait behind it.
+    /// Cancels the calls that wait, and lets the calls in flight end. Cancels the newest first, because
+    /// cancelling an older call would let the proxy send the calls that wait behind it.
     async fn cancel_calls(&mut self, calls: &[CallId]) -> Result<(), Failure> {
         for chunk in calls.rchunks(CHUNK_ROWS) {
             let ids = Ids { ids: chunk.iter().map(CallId::to_string).collect() };

@@ -1,4 +1,5 @@
-//! Counts the outcomes of an import's rows, and derives the final message and the exit code of `tollgate import`.
+//! Counts the outcomes of an import's rows, and derives the final message and the exit code of
+//! `tollgate import`.
 
 use std::{collections::BTreeMap, path::Path, process::ExitCode};
 
@@ -16,7 +17,8 @@ pub const RESULT_IS_GONE: &str = "an earlier run has sent the row, and its respo
 
 /// The states of rows, in the order of the summary.
 ///
-/// A `changed` row is not sent, because it was sent earlier with other content. A `skipped` row has no request, or was left out.
+/// A `changed` row is not sent, because it was sent earlier with other content. A `skipped` row has no
+/// request, or was left out.
 const STATES: [&str; 8] =
     ["succeeded", "failed", "unknown", "cancelled", "changed", "skipped", "waiting", "sending"];
 
@@ -98,7 +100,8 @@ impl Summary {
         }
     }
 
-    /// Collects the failures, missing responses, unknown outcomes and warnings that the final message mentions.
+    /// Collects the failures, missing responses, unknown outcomes and warnings that the final message
+    /// mentions.
     fn record_problems(&mut self, entry: &Entry, state: &str, outcome: &Outcome) {
         if state == "failed" {
             self.first_failure.get_or_insert_with(|| (entry.number, outcome.message()));
@@ -190,8 +193,9 @@ impl Summary {
         document
     }
 
-    /// Success if every row has succeeded or was skipped, unless a skipped create may be new. Without `--keep-going`, the run also
-    /// fails if every successful row has a warning, because the vendor may then have written nothing.
+    /// Success if every row has succeeded or was skipped, unless a skipped create may be new. Without
+    /// `--keep-going`, the run also fails if every successful row has a warning, because the vendor may then
+    /// have written nothing.
     pub fn exit_code(&self, keeps_going: bool) -> ExitCode {
         let is_complete = self.by_state.keys().all(|state| matches!(&**state, "succeeded" | "skipped"));
         let has_only_warnings = self.warnings > 0 && self.warnings == self.count("succeeded");
@@ -202,8 +206,8 @@ impl Summary {
         }
     }
 
-    /// Explains how to retry rows with an unknown outcome. It uses call ids, because a filter could select another file's
-    /// calls.
+    /// Explains how to retry rows with an unknown outcome. It uses call ids, because a filter could select
+    /// another file's calls.
     fn advice_on_unknown_rows(&self) -> String {
         let check = "The vendor may have performed the `unknown` rows, so check them there.";
         if (1..=LISTED_CALLS_MAX).contains(&self.unknown_calls.len()) {

@@ -10,7 +10,8 @@ use crate::Failure;
 
 pub const TRIAL_ROWS: usize = 20;
 
-/// Returns an error if some rows have warnings and no row has succeeded without a warning. `None` lets the import continue.
+/// Returns an error if some rows have warnings and no row has succeeded without a warning. `None` lets the
+/// import continue.
 pub fn check_warnings(results: &[CallResult], unsent_rows: u64) -> Option<Failure> {
     if results.iter().any(succeeded_without_warning) {
         return None;

@@ -1,5 +1,5 @@
-//! Polls the proxy until the calls of an import have finished. Calls are polled by id, because the proxy's totals for the
-//! import (its backlogs) can include the calls of another file with the same name.
+//! Polls the proxy until the calls of an import have finished. Calls are polled by id, because the proxy's
+//! totals for the import (its backlogs) can include the calls of another file with the same name.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -27,10 +27,12 @@ use crate::{
 /// Each poll asks about this many of the oldest unfinished calls.
 const POLLED_CALLS: usize = 200;
 
-/// A credential counts as rejected once it has stopped all calls for this long. A few forbidden rows stop them only briefly.
+/// A credential counts as rejected once it has stopped all calls for this long. A few forbidden rows stop
+/// them only briefly.
 const REJECTED_AFTER: Duration = Duration::from_secs(8);
 
-/// The timeout if rows are expected to fail. It is longer, because the proxy needs time to fail many forbidden rows in a row.
+/// The timeout if rows are expected to fail. It is longer, because the proxy needs time to fail many
+/// forbidden rows in a row.
 const REJECTED_AFTER_IF_ROWS_FAIL: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,7 +54,8 @@ pub struct Rejected {
     pub pause: Problem,
 }
 
-/// Polls the calls and shows their progress. Returns once `until` is met, or a rejected credential blocks the calls.
+/// Polls the calls and shows their progress. Returns once `until` is met, or a rejected credential blocks the
+/// calls.
 pub async fn for_calls(
     rows: &Rows<'_>,
     plan: &Plan,
@@ -77,7 +80,8 @@ pub async fn for_calls(
             return Ok(WaitOutcome::Done);
         }
         screen.print_new_notes(notes(&backlogs))?;
-        // Both counts can be too high: the backlogs may include another file's calls, and only the front of `open` is polled.
+        // Both counts can be too high: the backlogs may include another file's calls, and only the front of
+        // `open` is polled.
         let unfinished = open_in_backlogs.min(open.len() as u64);
         screen.show_progress(&progress(&backlogs, calls.len() as u64 - unfinished))?;
 
@@ -95,7 +99,8 @@ pub async fn for_calls(
     }
 }
 
-/// Measures how long a credential has blocked all calls, to distinguish a rejected credential from a brief pause.
+/// Measures how long a credential has blocked all calls, to distinguish a rejected credential from a brief
+/// pause.
 struct RejectionTimer {
     rejected_after: Duration,
     last_unblocked_at: Instant,
@@ -111,13 +116,15 @@ impl RejectionTimer {
         self.last_unblocked_at = Instant::now();
     }
 
-    /// Updates the timer from the oldest unfinished call. Returns that call's pause once the credential counts as rejected.
+    /// Updates the timer from the oldest unfinished call. Returns that call's pause once the credential
+    /// counts as rejected.
     fn observe(&mut self, oldest: Summary) -> Option<Problem> {
         if let Some(pause) = oldest.forecast.pause.filter(Problem::needs_credential) {
             let is_rejected = self.last_unblocked_at.elapsed() >= self.rejected_after;
             return is_rejected.then_some(pause);
         }
-        // Keep the timer running while the call is in flight, because the proxy may only be testing the credential again.
+        // Keep the timer running while the call is in flight, because the proxy may only be testing the
+        // credential again.
         if oldest.call.state != CallState::Sending {
             self.restart();
         }
@@ -138,7 +145,8 @@ pub async fn backlogs(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Resu
     Ok(backlogs)
 }
 
-/// Removes finished calls from the front of `open`. Returns whether one of them has succeeded without a warning.
+/// Removes finished calls from the front of `open`. Returns whether one of them has succeeded without a
+/// warning.
 async fn drop_finished(
     rows: &Rows<'_>,
     open: &mut VecDeque<CallId>,
@@ -159,7 +167,8 @@ async fn drop_finished(
                 finished += 1;
             }
         }
-        // Stop once most calls of a page are unfinished. Calls finish roughly in order, so further pages would find little.
+        // Stop once most calls of a page are unfinished. Calls finish roughly in order, so further pages
+        // would find little.
         if finished < POLLED_CALLS / 2 {
             return Ok(has_success);
         }

@@ -1,4 +1,5 @@
-//! Notes on steps whose estimate may be too short, because it leaves out a limit or the deferred calls that wait.
+//! Notes on steps whose estimate may be too short, because it leaves out a limit or the deferred calls that
+//! wait.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// Looks up what the estimate leaves out. A failed lookup is no error, because the estimate has already succeeded.
+    /// Looks up what the estimate leaves out. A failed lookup is no error, because the estimate has already
+    /// succeeded.
     pub async fn read(client: &Client, steps: &[Step]) -> Notes {
         let mut all = Notes::default();
         for step in steps {
@@ -60,8 +62,8 @@ impl Notes {
     }
 }
 
-/// Notes on the backlogs of a resource and of its template, if it has a template. The estimate cannot count these calls, because
-/// the proxies do not report their priorities, costs and tenants.
+/// Notes on the backlogs of a resource and of its template, if it has a template. The estimate cannot count
+/// these calls, because the proxies do not report their priorities, costs and tenants.
 async fn waiting_deferred_calls(
     client: &Client,
     resource: &str,
@@ -89,7 +91,8 @@ async fn waiting_deferred_calls(
     Ok(notes)
 }
 
-/// One note for each dimension, such as `input_tokens`, that limits the step's operation but has no amount in the step.
+/// One note for each dimension, such as `input_tokens`, that limits the step's operation but has no amount in
+/// the step.
 fn missing_amounts(resource: &Resource, step: &WorkStep) -> BTreeSet<String> {
     let mut notes = BTreeSet::new();
     for limit in &resource.limits {
@@ -106,7 +109,8 @@ fn missing_amounts(resource: &Resource, step: &WorkStep) -> BTreeSet<String> {
     notes
 }
 
-/// A note on an unknown operation, if it resembles a known operation or the resource reports all unknown operations.
+/// A note on an unknown operation, if it resembles a known operation or the resource reports all unknown
+/// operations.
 fn unknown_operation(resource: &Resource, operation: &str) -> Option<String> {
     let known = known_operations(resource);
     if operation.is_empty() || known.iter().any(|pattern| operation_matches(pattern, operation)) {

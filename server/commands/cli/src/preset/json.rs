@@ -1,6 +1,7 @@
 //! Formats presets as JSON. Field names follow the preset files, and durations are in seconds.
 //!
-//! A preset has a vendor's limits for each pricing plan, and a profile: the rules for reading the vendor's responses.
+//! A preset has a vendor's limits for each pricing plan, and a profile: the rules for reading the vendor's
+//! responses.
 
 use serde_json::{Value, json};
 use tollgate_definitions::json::write;

@@ -1,4 +1,5 @@
-//! `tollgate preset read`: shows how Tollgate interprets a vendor's response, so that users can test a preset on real responses.
+//! `tollgate preset read`: shows how Tollgate interprets a vendor's response, so that users can test a preset
+//! on real responses.
 
 use std::{
     fs,
@@ -27,17 +28,18 @@ pub struct Args {
     /// The preset to use, such as hubspot.
     name: String,
 
-    /// A file with the response's status line, headers and body, as `curl --include` prints them [default: standard input].
+    /// A file with the response's status line, headers and body, as `curl --include` prints them [default:
+    /// standard input].
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 
-    /// The error code in the body, such as REQUEST_LIMIT_EXCEEDED [default: the code that the preset finds; `preset show` says
-    /// where it looks].
+    /// The error code in the body, such as REQUEST_LIMIT_EXCEEDED [default: the code that the preset finds;
+    /// `preset show` says where it looks].
     #[arg(long, value_name = "CODE", default_value = "", hide_default_value = true)]
     code: String,
 
-    /// The call's method and path, such as "POST /crm/v3/objects/contacts/batch/create". Its route says where the response lists
-    /// rejected records.
+    /// The call's method and path, such as "POST /crm/v3/objects/contacts/batch/create". Its route says where
+    /// the response lists rejected records.
     #[arg(long, value_name = "REQUEST", value_parser = parse_request_line)]
     request: Option<(Method, Uri)>,
 
@@ -118,8 +120,8 @@ struct CurlResponse<'a> {
     body: &'a [u8],
 }
 
-/// Parses a response. After redirects or proxies, curl prints several header blocks in a row. This function uses the last block
-/// and the body that follows it.
+/// Parses a response. After redirects or proxies, curl prints several header blocks in a row. This function
+/// uses the last block and the body that follows it.
 fn parse_last_response(bytes: &[u8]) -> Option<CurlResponse<'_>> {
     let mut last = parse_first_response(bytes.trim_ascii_start())?;
     while let Some(next) = parse_first_response(last.body) {
@@ -161,8 +163,9 @@ fn parse_status(line: &[u8]) -> Option<u16> {
     line.split(' ').nth(1)?.parse().ok()
 }
 
-/// Formats the three parts of the interpretation. `verdict` says whether the vendor has performed the call, `records` counts
-/// the accepted and rejected records of a batch, and `report` has what the response says about the vendor's limits.
+/// Formats the three parts of the interpretation. `verdict` says whether the vendor has performed the call,
+/// `records` counts the accepted and rejected records of a batch, and `report` has what the response says
+/// about the vendor's limits.
 fn text(Judgement { verdict, records, report, .. }: &Judgement, code: &str) -> String {
     let mut lines = vec![format!("limited       {}", if report.limited { "yes" } else { "no" })];
     let (performed, cause) = verdict.names();

@@ -14,7 +14,8 @@ use super::super::{
     table::{optional_cell, table_if_any},
 };
 
-/// If a condition has more values than this, the table shows only their count. JSON and `--toml` show them all.
+/// If a condition has more values than this, the table shows only their count. JSON and `--toml` show them
+/// all.
 const VALUES_SHOWN_MAX: usize = 4;
 
 pub fn text(routes: &Routes) -> Option<String> {

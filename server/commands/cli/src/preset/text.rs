@@ -1,6 +1,7 @@
 //! Formats presets as text.
 //!
-//! A preset has a vendor's limits for each pricing plan, and a profile: the rules for reading the vendor's responses.
+//! A preset has a vendor's limits for each pricing plan, and a profile: the rules for reading the vendor's
+//! responses.
 
 use std::slice;
 
@@ -35,7 +36,8 @@ pub fn list(presets: &Presets) -> String {
     table(["PRESET", "", "CONFIDENCE", "VERIFIED ON", "DESCRIPTION"], &rows)
 }
 
-/// Formats a plan as TOML that can be pasted into a file: the resource that the preset expands to, with the details in comments.
+/// Formats a plan as TOML that can be pasted into a file: the resource that the preset expands to, with the
+/// details in comments.
 pub fn show(preset: &Preset, plan: &Plan) -> String {
     let mut lines = introduction_lines(preset, plan);
     lines.extend(parameter_lines(preset, plan));
@@ -215,7 +217,8 @@ fn condition(condition: &Condition) -> String {
     }
 }
 
-/// Returns the name of the value that a header or body field provides, and its time format (empty if it is not a time).
+/// Returns the name of the value that a header or body field provides, and its time format (empty if it is
+/// not a time).
 pub fn value_name_and_format(meaning: &FigureMeaning) -> (&'static str, &'static str) {
     match meaning {
         FigureMeaning::RetryAfter(format) => ("retry_after", format_name(*format)),

@@ -1,5 +1,5 @@
-//! `tollgate resource apply`: makes the cluster's resources match a file. It skips resources that already match, so it is safe
-//! to run again, for example after a partial failure.
+//! `tollgate resource apply`: makes the cluster's resources match a file. It skips resources that already
+//! match, so it is safe to run again, for example after a partial failure.
 
 use std::{collections::BTreeSet, path::PathBuf, process::ExitCode};
 
@@ -32,8 +32,8 @@ pub struct Args {
     #[arg(long, requires = "dry_run")]
     check: bool,
 
-    /// Also delete the resources that the file does not define, with their use and permits. Try it with --dry-run first.
-    /// It never deletes an instance that is in use, and fails at a template that has one.
+    /// Also delete the resources that the file does not define, with their use and permits. Try it with
+    /// --dry-run first. It never deletes an instance that is in use, and fails at a template that has one.
     #[arg(long)]
     prune: bool,
 
@@ -100,8 +100,8 @@ struct Deletions {
     notes: Vec<String>,
 }
 
-/// Plans to delete the resources under `prefix` that are not in `wanted`. Fails if `wanted` has no name with that prefix,
-/// because the file or the prefix is then probably wrong.
+/// Plans to delete the resources under `prefix` that are not in `wanted`. Fails if `wanted` has no name with
+/// that prefix, because the file or the prefix is then probably wrong.
 async fn plan_deletions(client: &Client, wanted: &[Resource], prefix: &str) -> Result<Deletions, Failure> {
     let names: BTreeSet<_> = wanted.iter().map(|resource| resource.name.as_str()).collect();
     if !names.iter().any(|name| name.starts_with(prefix)) {
@@ -110,7 +110,8 @@ async fn plan_deletions(client: &Client, wanted: &[Resource], prefix: &str) -> R
         let problem = format!("the file defines no resource{which}, so --prune would delete all of them");
         return Err(Failure::with_code(Code::Usage, problem).advise("Nothing was changed."));
     }
-    // For the prefix `hubspot/eu/`, list all of `hubspot/`, because `hubspot/*` may take over a deleted resource.
+    // For the prefix `hubspot/eu/`, list all of `hubspot/`, because `hubspot/*` may take over a deleted
+    // resource.
     let vendor = prefix.split_inclusive('/').next().unwrap_or_default();
     let is_pruned =
         |resource: &Resource| resource.name.starts_with(prefix) && !names.contains(resource.name.as_str());
@@ -140,7 +141,8 @@ fn deletion_notes(pruned: &[Resource], remaining_templates: &[String]) -> Vec<St
     notes
 }
 
-/// Fails if the cluster would refuse any of the updates. It runs before the first change, and also in a dry run.
+/// Fails if the cluster would refuse any of the updates. It runs before the first change, and also in a dry
+/// run.
 fn check_updates_allowed(plans: &[ResourcePlan]) -> Result<(), Failure> {
     let refused: Vec<_> = plans.iter().flat_map(ResourcePlan::refusals).collect();
     if refused.is_empty() {

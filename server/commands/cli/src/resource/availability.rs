@@ -93,7 +93,8 @@ pub async fn key(client: &Client, output: Output, args: KeyChange) -> Result<(),
     show(output, &client.resources().set_key_state(&args.name, &args.key, state).await?)
 }
 
-/// Describes the resource's pauses, its key states and the vendor's condition, one per line. Empty if all is normal.
+/// Describes the resource's pauses, its key states and the vendor's condition, one per line. Empty if all is
+/// normal.
 pub fn lines(resource: &Resource) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(pause) = &resource.pause {

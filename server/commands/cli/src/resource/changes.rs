@@ -10,22 +10,24 @@ use tollgate_client::Client;
 use super::{plan::ResourcePlan, template::is_template};
 use crate::Failure;
 
-/// The maximum number of calls in flight, which is as many as a node serves at once. Concurrent calls share log entries, and
-/// therefore the wait for disk writes.
+/// The maximum number of calls in flight, which is as many as a node serves at once. Concurrent calls share
+/// log entries, and therefore the wait for disk writes.
 pub const CALLS_MAX: usize = 32;
 
-/// Creates and updates the most specific names first. Otherwise an instance could briefly follow a template before its override
-/// exists, and lose its usage of any limit that the template lacks.
+/// Creates and updates the most specific names first. Otherwise an instance could briefly follow a template
+/// before its override exists, and lose its usage of any limit that the template lacks.
 pub async fn define(client: &Client, plans: &[ResourcePlan]) -> Result<(), Failure> {
     apply_in_phases(client, plans, |plan| Reverse(specificity(plan))).await
 }
 
-/// Deletes the least specific names first, so that no instance passes through a template that is about to be deleted.
+/// Deletes the least specific names first, so that no instance passes through a template that is about to be
+/// deleted.
 pub async fn delete(client: &Client, plans: &[ResourcePlan]) -> Result<(), Failure> {
     apply_in_phases(client, plans, specificity).await
 }
 
-/// An exact name is more specific than any template, and a template is more specific than one with fewer parts.
+/// An exact name is more specific than any template, and a template is more specific than one with fewer
+/// parts.
 fn specificity(plan: &ResourcePlan) -> usize {
     let name = &plan.resource().name;
     if is_template(name) { name.matches('/').count() } else { usize::MAX }
@@ -55,14 +57,15 @@ async fn apply_in_phases<P: Ord>(
     Ok(())
 }
 
-/// Runs the plans and adds the successful ones to `done`. After a failure, it starts no more plans and waits for the
-/// calls in flight.
+/// Runs the plans and adds the successful ones to `done`. After a failure, it starts no more plans and waits
+/// for the calls in flight.
 async fn apply_concurrently<'a>(
     client: &Client,
     plans: Vec<&'a ResourcePlan>,
     done: &mut Vec<&'a ResourcePlan>,
 ) -> Result<(), Failure> {
-    // `buffered` takes plans from the stream only as room frees up, so the flag stops those that have not started.
+    // `buffered` takes plans from the stream only as room frees up, so the flag stops those that have not
+    // started.
     let has_failed = &Cell::new(false);
     let changes = stream::iter(plans).take_while(|_| ready(!has_failed.get())).map(|plan| async move {
         let result = plan.apply(client).await;

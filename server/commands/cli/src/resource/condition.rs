@@ -1,5 +1,6 @@
-//! Formats the restrictions that a vendor's responses have caused: circuit breakers, paces (temporarily reduced rates), pauses
-//! for groups of refused calls, and limits that were tightened because the vendor reported a lower amount.
+//! Formats the restrictions that a vendor's responses have caused: circuit breakers, paces (temporarily
+//! reduced rates), pauses for groups of refused calls, and limits that were tightened because the vendor
+//! reported a lower amount.
 
 use tollgate_client::v1::{
     Circuit, CircuitState, Outcome, Pace, PaceCause, RefusedCalls, Resource, TightenedLimit,
@@ -11,8 +12,8 @@ use super::{
     availability::pause_text,
 };
 
-/// One line for each circuit, each pace, each group of refused calls, and each limit that the vendor reports to differ from its
-/// definition.
+/// One line for each circuit, each pace, each group of refused calls, and each limit that the vendor reports
+/// to differ from its definition.
 pub fn lines(resource: &Resource) -> impl Iterator<Item = String> {
     let mut lines = Vec::new();
     for condition in &resource.conditions {
@@ -57,7 +58,8 @@ pub fn circuit_text(circuit: &Circuit) -> String {
     }
 }
 
-/// Describes a limit's effective amount, the amount that the vendor reports, and any command that would raise the limit.
+/// Describes a limit's effective amount, the amount that the vendor reports, and any command that would raise
+/// the limit.
 fn tightened_text(limit: &TightenedLimit) -> String {
     let TightenedLimit { limit, defined, amount: effective, told: reported, told_ago: reported_ago } = limit;
     let in_force = if effective < defined {
@@ -83,8 +85,8 @@ fn tightened_text(limit: &TightenedLimit) -> String {
     )
 }
 
-/// Describes when the circuit opened and which failures opened it. Empty if the server does not know when it opened. Includes
-/// the number of calls if some calls succeeded between the failures.
+/// Describes when the circuit opened and which failures opened it. Empty if the server does not know when it
+/// opened. Includes the number of calls if some calls succeeded between the failures.
 fn opened_text(circuit: &Circuit) -> String {
     let Some(open_for) = circuit.open_for else { return String::new() };
     let Circuit { failures, calls, failures_in_row: in_row, .. } = circuit;
@@ -177,7 +179,8 @@ mod tests {
                 "circuit open: opened 12m ago after 12 of 20 calls failed, 5 in a row (last: server error), tried \
                  again in 4m, 3rd time",
             ),
-            // Some failures have left the window, and the server does not report when or why the circuit opened.
+            // Some failures have left the window, and the server does not report when or why the circuit
+            // opened.
             (
                 Circuit {
                     calls: 2,

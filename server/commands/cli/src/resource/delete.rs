@@ -53,8 +53,8 @@ pub async fn run(
     output.print(|| text, || json!({ "deleted": name }))
 }
 
-/// Lists the templates that may match a deleted name. A read error gives an empty list, because the deletion has
-/// already succeeded.
+/// Lists the templates that may match a deleted name. A read error gives an empty list, because the deletion
+/// has already succeeded.
 async fn remaining_templates(client: &Client, name: &str) -> Vec<String> {
     if !is_template(name) {
         // If the deleted name can still be read, it is now an instance of the template that matches it best.
@@ -73,7 +73,8 @@ pub fn successor_template<'a>(resource: &Resource, remaining: &'a [String]) -> O
     remaining.iter().filter(matches).max_by_key(|name| name.len())
 }
 
-/// Describes the effect of deleting `resource`, if a template is involved. `remaining` has the names that stay defined.
+/// Describes the effect of deleting `resource`, if a template is involved. `remaining` has the names that
+/// stay defined.
 pub fn consequence(resource: &Resource, remaining: &[String]) -> Option<String> {
     match (resource.instances, successor_template(resource, remaining)) {
         (Some(0), _) | (None, None) => None,

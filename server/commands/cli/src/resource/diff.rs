@@ -1,7 +1,7 @@
 //! A line diff of two texts, by their longest common subsequence.
 
-/// Returns the removed (`- …`), added (`+ …`) and unchanged (`  …`) lines in order. Time and memory grow with the product of
-/// the two line counts, and a resource has a few hundred lines at most.
+/// Returns the removed (`- …`), added (`+ …`) and unchanged (`  …`) lines in order. Time and memory grow with
+/// the product of the two line counts, and a resource has a few hundred lines at most.
 pub fn lines(old: &str, new: &str) -> Vec<String> {
     let old: Vec<&str> = old.lines().collect();
     let new: Vec<&str> = new.lines().collect();
@@ -26,7 +26,8 @@ pub fn lines(old: &str, new: &str) -> Vec<String> {
     lines
 }
 
-/// Returns a table in which `[i][j]` is the length of the longest common subsequence of `old[i..]` and `new[j..]`.
+/// Returns a table in which `[i][j]` is the length of the longest common subsequence of `old[i..]` and
+/// `new[j..]`.
 fn common_lengths(old: &[&str], new: &[&str]) -> Vec<Vec<usize>> {
     let mut common = vec![vec![0; new.len() + 1]; old.len() + 1];
     for i in (0..old.len()).rev() {

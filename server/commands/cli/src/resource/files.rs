@@ -59,8 +59,8 @@ pub fn read(path: &Path, presets: &Presets) -> Result<Vec<Resource>, Failure> {
     }
 }
 
-/// Adds the `*.toml` files below a directory, in the order of their names. Skips hidden entries, which include editors' lock
-/// files and the second copy of each file in a mounted ConfigMap.
+/// Adds the `*.toml` files below a directory, in the order of their names. Skips hidden entries, which
+/// include editors' lock files and the second copy of each file in a mounted ConfigMap.
 fn collect_toml_files(directory: &Path, levels_left: usize, files: &mut Vec<PathBuf>) -> io::Result<()> {
     let mut paths =
         fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
@@ -82,7 +82,8 @@ fn collect_toml_files(directory: &Path, levels_left: usize, files: &mut Vec<Path
     Ok(())
 }
 
-/// Reads the resources of one file. Defaults are spelt out, so that the resources can be compared with those of a cluster.
+/// Reads the resources of one file. Defaults are spelt out, so that the resources can be compared with those
+/// of a cluster.
 pub fn parse_resources(text: &str, presets: &Presets) -> Result<Vec<Resource>, FaultyFile> {
     Ok(presets.read_resources(text)?.into_iter().map(normalise).collect())
 }

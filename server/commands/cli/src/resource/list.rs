@@ -39,7 +39,8 @@ type Summaries<'a> = BTreeMap<&'a str, InstancesOverview>;
 pub async fn run(client: &Client, output: Output, args: Args) -> Result<(), Failure> {
     let mut resources =
         if args.instances { Vec::new() } else { client.resources().list(&args.prefix).await? };
-    // A token or a prefix can select instances without their template. Show those instances instead of an empty table.
+    // A token or a prefix can select instances without their template. Show those instances instead of an
+    // empty table.
     let would_show_empty_table = resources.is_empty() && output != Output::Json;
     if args.instances || would_show_empty_table {
         resources = client.resources().list_with_instances(&args.prefix).await?;
@@ -100,7 +101,8 @@ fn row(resource: &Resource, state: String) -> [String; 5] {
     ]
 }
 
-/// The state of a resource. For a template, the text also counts its instances, and how many are stopped or failing.
+/// The state of a resource. For a template, the text also counts its instances, and how many are stopped or
+/// failing.
 fn state(resource: &Resource, summaries: &Summaries<'_>) -> (Severity, String) {
     let (severity, own_state) = state::state(resource);
     let Some(number) = resource.instances else { return (severity, own_state) };

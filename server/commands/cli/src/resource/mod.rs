@@ -34,18 +34,22 @@ pub enum Command {
     },
     /// Lists the resources and their status. Resources that need attention come first.
     List(list::Args),
-    /// Creates and updates the resources defined in a file. Other resources stay unchanged, unless you pass --prune.
+    /// Creates and updates the resources defined in a file. Other resources stay unchanged, unless you pass
+    /// --prune.
     Apply(apply::Args),
-    /// Deletes a resource, the state of its limits and its permits. To reset a resource, delete it and create it again.
+    /// Deletes a resource, the state of its limits and its permits. To reset a resource, delete it and create
+    /// it again.
     ///
-    /// A deleted override becomes an instance and keeps its use. Deleting an instance that is in use, or its template, needs --force.
+    /// A deleted override becomes an instance and keeps its use. Deleting an instance that is in use, or its
+    /// template, needs --force.
     Delete(delete::Args),
     /// Stops granting permits for a resource, or for one of its keys. Existing permits stay valid.
     ///
     /// The pause of a template, such as 'hubspot/*', applies to all its instances.
     Pause(availability::Pausing),
-    /// Ends the pause of a resource or key, and clears the effects of vendor responses: waits, open circuits, reduced rates and
-    /// tightened limits. Without a key, it resumes all keys too, except those that an operator paused.
+    /// Ends the pause of a resource or key, and clears the effects of vendor responses: waits, open circuits,
+    /// reduced rates and tightened limits. Without a key, it resumes all keys too, except those that an
+    /// operator paused.
     Resume(availability::Resumption),
     /// Drains, disables or reactivates a key.
     Key(availability::KeyChange),

@@ -34,8 +34,8 @@ pub enum ResourcePlan {
     Delete(Resource),
 }
 
-/// Fills in all defaults of a definition. A definition that this program cannot parse, such as one from a newer server, is
-/// returned unchanged.
+/// Fills in all defaults of a definition. A definition that this program cannot parse, such as one from a
+/// newer server, is returned unchanged.
 pub(super) fn normalise(resource: Resource) -> Resource {
     let generation = resource.generation;
     // Parsing the API message fills in the defaults, and converting it back spells them out.
@@ -46,11 +46,13 @@ pub(super) fn normalise(resource: Resource) -> Resource {
 }
 
 impl ResourcePlan {
-    /// Plans the change by comparing `wanted`, which must be normalised, with the cluster's current definition.
+    /// Plans the change by comparing `wanted`, which must be normalised, with the cluster's current
+    /// definition.
     pub async fn compute(client: &Client, wanted: Resource) -> Result<ResourcePlan, Error> {
         let current = match client.resources().get(&wanted.name).await {
             Ok(current) if current.template.is_empty() => current,
-            // The name only matches a template such as `hubspot/*`, so its own definition has yet to be created.
+            // The name only matches a template such as `hubspot/*`, so its own definition has yet to be
+            // created.
             Ok(instance) => {
                 // The proxy may count an LLM model's calls under its family, the models that share a limit.
                 template::warn_if_counted_as_family(&instance);
@@ -59,8 +61,8 @@ impl ResourcePlan {
             Err(Error::NotFound { .. }) => return Ok(ResourcePlan::Create(wanted)),
             Err(error) => return Err(error),
         };
-        // The generation is the definition's version. Copying it makes the two comparable, and makes the update fail if
-        // another client changes the resource first.
+        // The generation is the definition's version. Copying it makes the two comparable, and makes the
+        // update fail if another client changes the resource first.
         let wanted = Resource { generation: current.generation, ..wanted };
         let from = normalise(current);
         Ok(if from == wanted {
@@ -93,8 +95,8 @@ impl ResourcePlan {
         }
     }
 
-    /// The reasons why the cluster would refuse an update. If this program cannot parse a definition, it leaves the check to
-    /// the cluster.
+    /// The reasons why the cluster would refuse an update. If this program cannot parse a definition, it
+    /// leaves the check to the cluster.
     pub(super) fn refusals(&self) -> Vec<String> {
         let ResourcePlan::Update { from, to } = self else { return Vec::new() };
         let (Ok(from), Ok(changed)) = (definition(Resource::clone(from)), definition(to.clone())) else {
@@ -107,8 +109,8 @@ impl ResourcePlan {
     /// Notes for the user about the resource's limits. Unlike refusals, they do not prevent the change.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut remarks = remarks(self.resource());
-        // Warn if a renamed limit would lose its usage. Skip templates, whose instances keep their usage whatever the limit's
-        // name.
+        // Warn if a renamed limit would lose its usage. Skip templates, whose instances keep their usage
+        // whatever the limit's name.
         if let ResourcePlan::Update { from, to } = self
             && !template::is_template(&to.name)
         {
@@ -153,7 +155,8 @@ impl ResourcePlan {
             (ResourcePlan::Delete(_), false) => "deleted",
         };
         let mut lines = vec![format!("{verb} {}", self.resource().name)];
-        // Outside a dry run, show a diff only for updates. The diff of a new resource would just repeat the file.
+        // Outside a dry run, show a diff only for updates. The diff of a new resource would just repeat the
+        // file.
         if dry_run || matches!(self, ResourcePlan::Update { .. }) {
             lines.extend(self.changes().into_iter().map(|line| format!("  {line}")));
         }

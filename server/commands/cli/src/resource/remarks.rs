@@ -39,7 +39,8 @@ pub fn rename_remarks(from: &Resource, to: &Resource) -> Vec<String> {
     remarks
 }
 
-/// Warns about week-long or month-long windows that are anchored at the epoch, and so do not follow the calendar.
+/// Warns about week-long or month-long windows that are anchored at the epoch, and so do not follow the
+/// calendar.
 fn window_remark(limit: &Limit) -> Option<String> {
     let Some(Kind::FixedWindow(window)) = &limit.kind else { return None };
     if window.anchor() != Anchor::Epoch {
@@ -61,8 +62,9 @@ fn window_remark(limit: &Limit) -> Option<String> {
 
 /// Warns if a token bucket is too small to tolerate late calls.
 ///
-/// Calls that are delayed on their way can reach the vendor in a burst. A bucket reserves up to half of its capacity for that,
-/// which covers a delay as long as the reserve takes to refill. With 10 tokens and 100 a second, that is 4.5 tokens, or 45 ms.
+/// Calls that are delayed on their way can reach the vendor in a burst. A bucket reserves up to half of its
+/// capacity for that, which covers a delay as long as the reserve takes to refill. With 10 tokens and 100 a
+/// second, that is 4.5 tokens, or 45 ms.
 fn bucket_remark(resource: &Resource, limit: &Limit) -> Option<String> {
     let Some(Kind::TokenBucket(bucket)) = &limit.kind else { return None };
     // A shadow limit only counts, and denies nothing.

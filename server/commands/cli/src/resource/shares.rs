@@ -7,7 +7,8 @@ use super::super::{
     table::{table, thousands},
 };
 
-/// Formats the budgets, the consumers and the number of waiting requests, each after a blank line. Empty parts are omitted.
+/// Formats the budgets, the consumers and the number of waiting requests, each after a blank line. Empty
+/// parts are omitted.
 pub fn text(usage: &GetResourceUsageResponse) -> String {
     let mut text = String::new();
     if !usage.budgets.is_empty() {

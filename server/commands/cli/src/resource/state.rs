@@ -1,4 +1,5 @@
-//! Summarises the state of a resource in a few words: the restrictions that operators and vendor responses have put on it.
+//! Summarises the state of a resource in a few words: the restrictions that operators and vendor responses
+//! have put on it.
 //!
 //! *Tightened* means
 //! that a limit was lowered because the vendor reported a smaller amount.
@@ -38,7 +39,8 @@ struct Affected<'a> {
     ends_in: Option<Duration>,
 }
 
-/// Returns the worst severity, and a text that lists all conditions that restrict permits, worst first, or `ok`.
+/// Returns the worst severity, and a text that lists all conditions that restrict permits, worst first, or
+/// `ok`.
 pub fn state(resource: &Resource) -> (Severity, String) {
     let conditions = [
         (Severity::Paused, condition_text(resource, "paused", pauses(resource))),
@@ -74,14 +76,14 @@ pub fn state(resource: &Resource) -> (Severity, String) {
     (worst, if texts.is_empty() { "ok".to_owned() } else { texts.join(", ") })
 }
 
-/// Whether any limit's effective amount is below its defined amount. `tightened` also lists limits for which the vendor reports
-/// a higher amount, but they restrict nothing.
+/// Whether any limit's effective amount is below its defined amount. `tightened` also lists limits for which
+/// the vendor reports a higher amount, but they restrict nothing.
 fn is_tightened(resource: &Resource) -> bool {
     resource.tightened.iter().any(|limit| limit.amount < limit.defined)
 }
 
-/// Formats a condition, such as `paused 9m`. If it affects only keys, shows the longest remaining time and the number of keys:
-/// `circuit open 4m (2 of 5 keys)`.
+/// Formats a condition, such as `paused 9m`. If it affects only keys, shows the longest remaining time and
+/// the number of keys: `circuit open 4m (2 of 5 keys)`.
 fn condition_text(resource: &Resource, condition: &str, affected: Vec<Affected<'_>>) -> Option<String> {
     if affected.is_empty() {
         return None;
@@ -122,7 +124,8 @@ fn pauses(resource: &Resource) -> Vec<Affected<'_>> {
     affected
 }
 
-/// The keys whose circuits are in `state`. A half-open circuit has no end time, because it depends on the probes.
+/// The keys whose circuits are in `state`. A half-open circuit has no end time, because it depends on the
+/// probes.
 fn circuits(resource: &Resource, state: CircuitState) -> Vec<Affected<'_>> {
     let mut affected = Vec::new();
     for condition in &resource.conditions {
@@ -142,7 +145,8 @@ fn keys_that_are(resource: &Resource, state: KeyState) -> Vec<Affected<'_>> {
     statuses.map(|status| Affected { key: named_key(&status.key), ends_in: None }).collect()
 }
 
-/// Formats the pace as a percentage of the full rate. Uses the resource's own pace, or else that of the slowest key.
+/// Formats the pace as a percentage of the full rate. Uses the resource's own pace, or else that of the
+/// slowest key.
 fn paced(resource: &Resource) -> Option<String> {
     let mut paces = Vec::new();
     for condition in &resource.conditions {

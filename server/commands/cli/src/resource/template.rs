@@ -29,8 +29,8 @@ pub fn warn_if_counted_as_family(resource: &Resource) {
     }
 }
 
-/// The resource of the model's family: the group of models that share the vendor's limits. `None` if that is the instance
-/// itself, or if the resource is no instance with a built-in preset.
+/// The resource of the model's family: the group of models that share the vendor's limits. `None` if that is
+/// the instance itself, or if the resource is no instance with a built-in preset.
 fn family(instance: &Resource) -> Option<String> {
     if instance.template.is_empty() {
         return None;

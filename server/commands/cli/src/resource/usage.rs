@@ -1,6 +1,7 @@
 //! `tollgate resource usage`: shows how much of each limit is used, and by whom.
 //!
-//! A scoped limit has a separate counter for each key, consumer or subject. That name is the counter's scope value.
+//! A scoped limit has a separate counter for each key, consumer or subject. That name is the counter's scope
+//! value.
 
 use tollgate_client::{
     Client,
@@ -28,7 +29,8 @@ pub struct Args {
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     scope_value: String,
 
-    /// How many keys, consumers or subjects to show for each limit: 1 to 1,000. Those with the least room come first.
+    /// How many keys, consumers or subjects to show for each limit: 1 to 1,000. Those with the least room
+    /// come first.
     #[arg(long, value_name = "NUMBER", default_value_t = 20)]
     max_scope_values: u32,
 }
@@ -46,7 +48,8 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<(), Fail
     output.print(|| template_text(&name, &usage, &instances), || value)
 }
 
-/// A template's own counters show only what a new instance starts with, so the text also summarises the instances.
+/// A template's own counters show only what a new instance starts with, so the text also summarises the
+/// instances.
 fn template_text(name: &str, usage: &GetResourceUsageResponse, instances: &InstancesOverview) -> String {
     let own = text(name, usage);
     let instances = instance_sentences(instances).join("\n");
@@ -98,8 +101,8 @@ fn counters_table(limits: &[LimitFigures]) -> String {
     table(headings, &rows)
 }
 
-/// Describes the vendor's reports that restrict permits. The table alone would suggest that a limit has room, or that
-/// Tollgate's own clients had used it up.
+/// Describes the vendor's reports that restrict permits. The table alone would suggest that a limit has room,
+/// or that Tollgate's own clients had used it up.
 fn vendor_lines(limits: &[LimitFigures]) -> Vec<String> {
     let mut lines = Vec::new();
     for limit in limits {
@@ -121,7 +124,8 @@ fn vendor_lines(limits: &[LimitFigures]) -> Vec<String> {
     lines
 }
 
-/// Describes the limits whose slot count was lowered after vendor refusals. The table shows only the usable slots.
+/// Describes the limits whose slot count was lowered after vendor refusals. The table shows only the usable
+/// slots.
 fn slot_lines(usage: &GetResourceUsageResponse) -> impl Iterator<Item = String> {
     lowered_slots(usage).map(|slots| {
         let name = counter_name(slots.limit, slots.scope_value);

@@ -51,8 +51,8 @@ fn explanations(overview: &GetOverviewResponse) -> Vec<String> {
     let mut causes = Vec::new();
     for row in &overview.resources {
         let needs_explanation = row.failing || row.state() == GrantState::Stopped || instance_count(row) > 0;
-        // `sentences` explain a row's state. A notice concerns the whole cluster, and is repeated as the first sentence of
-        // every row. Skip such rows, because the notices are printed separately.
+        // `sentences` explain a row's state. A notice concerns the whole cluster, and is repeated as the
+        // first sentence of every row. Skip such rows, because the notices are printed separately.
         let has_own_cause = row.sentences.first().is_some_and(|first| !overview.notices.contains(first));
         if needs_explanation && has_own_cause {
             causes.push(format!("{}: {}", row.name, row.sentences.join(" ")));
@@ -91,12 +91,14 @@ fn instance_count(row: &ResourceOverview) -> u64 {
     row.instances.as_ref().and_then(|instances| instances.totals).map_or(0, |totals| totals.resources)
 }
 
-/// The STATE cell. Unless the resource is stopped, failing calls matter more than whether permits are granted.
+/// The STATE cell. Unless the resource is stopped, failing calls matter more than whether permits are
+/// granted.
 fn state(row: &ResourceOverview) -> &'static str {
     if row.failing && row.state() != GrantState::Stopped { "failing" } else { state_word(row.state()) }
 }
 
-/// The table of deferred calls, if there are any: first the imports, and then the other calls of each upstream.
+/// The table of deferred calls, if there are any: first the imports, and then the other calls of each
+/// upstream.
 pub fn deferred_calls(proxies: &[ProxyOverview]) -> Option<String> {
     let mut rows = Vec::new();
     for (resource, import) in overview::imports(proxies) {
@@ -117,7 +119,8 @@ pub fn deferred_calls(proxies: &[ProxyOverview]) -> Option<String> {
         if has_only_imports {
             continue;
         }
-        // The forecast covers the whole backlog, including imports. Show it here only if no call of an import is waiting.
+        // The forecast covers the whole backlog, including imports. Show it here only if no call of an import
+        // is waiting.
         let forecast = if others.waiting == backlog.waiting { backlog.ends_in } else { None };
         rows.push([
             "(other calls)".to_owned(),

@@ -18,7 +18,8 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Applies a key press to `screen`. Returns a command if the caller must quit, or send a request to the cluster.
+    /// Applies a key press to `screen`. Returns a command if the caller must quit, or send a request to the
+    /// cluster.
     pub fn press(&mut self, key: KeyEvent, screen: &mut Screen) -> Option<Command> {
         screen.message = None;
         if key.modifiers.contains(KeyModifiers::CONTROL) {

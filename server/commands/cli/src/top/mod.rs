@@ -33,7 +33,8 @@ const REFRESH_WITHIN: Duration = Duration::from_secs(4);
 
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Drawing blocks the thread that also refreshes the figures. Without a pause, a stream of events would starve the refreshes.
+/// Drawing blocks the thread that also refreshes the figures. Without a pause, a stream of events would
+/// starve the refreshes.
 const PAUSE_AFTER_FRAME: Duration = Duration::from_millis(5);
 
 #[derive(Debug, clap::Args)]
@@ -96,7 +97,8 @@ async fn print_once(client: &Client, output: Output, args: &Args) -> Result<(), 
 
 /// Takes over the terminal until the user quits.
 async fn run_live(client: &Client, args: &Args) -> Result<(), Failure> {
-    // The refreshes and the key presses both change the screen through this channel, and each change causes a redraw.
+    // The refreshes and the key presses both change the screen through this channel, and each change causes a
+    // redraw.
     let screen = watch::Sender::new(Screen::new(read::first_page(client, &args.filter()).await?));
     let client = client.clone().with_deadline(REFRESH_WITHIN);
     let result = match ratatui::try_init() {
@@ -110,7 +112,8 @@ async fn run_live(client: &Client, args: &Args) -> Result<(), Failure> {
     result.map_err(|error| Failure::new(format!("cannot use the terminal: {error}")))
 }
 
-/// Refreshes the resources and the nodes in separate loops, because only the nodes can be read while there is no leader.
+/// Refreshes the resources and the nodes in separate loops, because only the nodes can be read while there is
+/// no leader.
 async fn keep_reading(client: &Client, args: &Args, screen: &watch::Sender<Screen>) {
     let pause = || tokio::time::sleep(args.every.max(REFRESH_INTERVAL_MIN));
     let resources = async {
@@ -122,8 +125,8 @@ async fn keep_reading(client: &Client, args: &Args, screen: &watch::Sender<Scree
     };
     let nodes = async {
         loop {
-            // A token that is limited to some resources cannot read the members. Other errors also fail the overview,
-            // which shows them.
+            // A token that is limited to some resources cannot read the members. Other errors also fail the
+            // overview, which shows them.
             let members = client.cluster().get().await.map(|view| view.members).unwrap_or_default();
             screen.send_modify(|screen| screen.members = members);
             pause().await;
@@ -212,7 +215,8 @@ mod tests {
         let client = Client::connect(["127.0.0.1:1"]).unwrap();
         let screen = watch::Sender::new(Screen::new(GetOverviewResponse::default()));
 
-        // `show` is polled first, and finds a full queue of events. The second branch wins only if `show` yields.
+        // `show` is polled first, and finds a full queue of events. The second branch wins only if `show`
+        // yields.
         tokio::select! {
             biased;
             _ = show(terminal, events, &client, &screen) => panic!("all events were handled before other work could run"),

@@ -22,8 +22,8 @@ pub async fn first_page(client: &Client, filter: &GetOverviewRequest) -> Result<
         Err(Error::Other(status)) if status.code() == Code::Unimplemented => {
             overview_from_usage(client, filter).await
         }
-        // On its first call, the client mistakes an unimplemented RPC for a wrong address. If the address is wrong, the
-        // fallback fails too.
+        // On its first call, the client mistakes an unimplemented RPC for a wrong address. If the address is
+        // wrong, the fallback fails too.
         Err(Error::Invalid { .. }) if filter.template.is_empty() => overview_from_usage(client, filter).await,
         read => read,
     }
@@ -52,7 +52,8 @@ async fn page(
     client.resources().overview(request).await
 }
 
-/// Builds the overview with one usage request per resource, for nodes older than version 0.3.0. Stops at the first error.
+/// Builds the overview with one usage request per resource, for nodes older than version 0.3.0. Stops at the
+/// first error.
 async fn overview_from_usage(
     client: &Client,
     filter: &GetOverviewRequest,

@@ -1,6 +1,7 @@
 //! Draws the live view of `tollgate top`.
 //!
-//! From top to bottom: the header, the resources, an explanation of the selected resource, the deferred calls, the proxies, and a footer with key hints.
+//! From top to bottom: the header, the resources, an explanation of the selected resource, the deferred
+//! calls, the proxies, and a footer with key hints.
 
 use ratatui::{
     Frame,
@@ -221,8 +222,8 @@ impl Screen {
     }
 }
 
-/// Divides `area` among the resources, the explanation, the deferred calls and the proxies. `deferred` and `proxies` are the texts
-/// of their tables.
+/// Divides `area` among the resources, the explanation, the deferred calls and the proxies. `deferred` and
+/// `proxies` are the texts of their tables.
 fn split_tables_area(
     area: Rect,
     overview: &GetOverviewResponse,

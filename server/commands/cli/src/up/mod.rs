@@ -46,12 +46,13 @@ pub struct Args {
     #[command(flatten)]
     vendors: Vendors,
 
-    /// The directory for the limits and their use. `tollgate server` can continue with it [default: ~/.local/share/tollgate].
+    /// The directory for the limits and their use. `tollgate server` can continue with it [default:
+    /// ~/.local/share/tollgate].
     #[arg(long, env = "TOLLGATE_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Use other ports: this one for clients and the dashboard, the next two for the node, and the ports 5 and 7 higher for the
-    /// proxy [default: 7600, with the proxy on 7680].
+    /// Use other ports: this one for clients and the dashboard, the next two for the node, and the ports 5
+    /// and 7 higher for the proxy [default: 7600, with the proxy on 7680].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_528))]
     base_port: Option<u16>,
 
@@ -59,7 +60,8 @@ pub struct Args {
     #[arg(long, env = "TOLLGATE_LISTEN_CLIENT", value_name = "IP:PORT")]
     listen_client: Option<SocketAddr>,
 
-    /// The node's configuration file, as for `tollgate server --config`. The node's environment variables apply too.
+    /// The node's configuration file, as for `tollgate server --config`. The node's environment variables
+    /// apply too.
     #[arg(long, env = "TOLLGATE_CONFIG", value_name = "FILE")]
     node_config: Option<PathBuf>,
 
@@ -130,7 +132,8 @@ fn init_logging(proxy_flags: &Flags, config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs the proxy until the process is asked to stop. `hangup` reports SIGHUP, which reloads the proxy's file.
+/// Runs the proxy until the process is asked to stop. `hangup` reports SIGHUP, which reloads the proxy's
+/// file.
 async fn serve(
     setup: Setup,
     client: &Client,
@@ -154,7 +157,8 @@ async fn serve(
     let token_file = administrator::own_token_file(config);
     print(&welcome::text(&proxy, client, node_url, &config.data_dir, token_file).await)?;
 
-    // A proxy without upstreams cannot tell the cluster that it has rejected its file, so this process raises that alert.
+    // A proxy without upstreams cannot tell the cluster that it has rejected its file, so this process raises
+    // that alert.
     let reloading = proxy.keep_loaded_with(hangup, |rejecting_proxy| {
         if let Some(notifier) = notifier {
             notifier.set_local(rejecting_proxy.map(rejected_config_alert));
@@ -166,8 +170,8 @@ async fn serve(
     Ok(())
 }
 
-/// Builds the node's configuration. Arguments override the environment variables of `tollgate server`, which override the
-/// node's configuration file.
+/// Builds the node's configuration. Arguments override the environment variables of `tollgate server`, which
+/// override the node's configuration file.
 fn node_config(args: &Args) -> Result<Config, Failure> {
     let usage = |problem: String| Failure::with_code(Code::Usage, problem);
     let mut settings =
@@ -185,8 +189,9 @@ fn node_config(args: &Args) -> Result<Config, Failure> {
         .map_err(|error| usage(error.to_string()))
 }
 
-/// Chooses the default port, cache directory and store of a proxy that runs beside its nodes. If the base port is not the
-/// default, the proxy listens on base + 5 and derives its second port, base + 7, from that. No node uses these two.
+/// Chooses the default port, cache directory and store of a proxy that runs beside its nodes. If the base
+/// port is not the default, the proxy listens on base + 5 and derives its second port, base + 7, from that.
+/// No node uses these two.
 pub(super) fn set_proxy_defaults(flags: &mut Flags, base_port: u16, data_dir: &Path) {
     if base_port != DEFAULT_PORT {
         flags.listen.get_or_insert(loopback(base_port + 5));

@@ -1,4 +1,5 @@
-//! The node of `tollgate up`. It has a thread of its own, so that the proxy's work cannot delay its heartbeats.
+//! The node of `tollgate up`. It has a thread of its own, so that the proxy's work cannot delay its
+//! heartbeats.
 
 use std::{fs, net::SocketAddr, thread};
 
@@ -44,7 +45,8 @@ impl EmbeddedNode {
             let server = Server::start(config).await?;
             // The receiver is gone if a signal has interrupted the start.
             let _ = address_sender.send(server.addresses().client);
-            // Do not wait for load balancers to notice the shutdown: the proxy has already finished its calls by then.
+            // Do not wait for load balancers to notice the shutdown: the proxy has already finished its calls
+            // by then.
             let skip_drain = async {};
             server.run_until(stop_requested.cancelled(), skip_drain).await
         };
@@ -72,7 +74,8 @@ impl EmbeddedNode {
         }
     }
 
-    /// The URL of the client port, which also serves the dashboard. With TLS, it has the name that the certificate covers.
+    /// The URL of the client port, which also serves the dashboard. With TLS, it has the name that the
+    /// certificate covers.
     pub fn url(&self, config: &Config) -> String {
         match (&config.tls.client, &config.advertise) {
             (Some(_), Some(host)) => format!("https://{host}:{}", self.address.port()),
@@ -81,8 +84,8 @@ impl EmbeddedNode {
         }
     }
 
-    /// A client of the node. It uses the administrator's token and trusts the certificate authorities of the client port,
-    /// or else those of the peer port. Environment variables override both settings.
+    /// A client of the node. It uses the administrator's token and trusts the certificate authorities of the
+    /// client port, or else those of the peer port. Environment variables override both settings.
     pub fn client(&self, config: &Config) -> Result<Client, Failure> {
         let read =
             |file: &_| fs::read(file).map(text::to_utf8).map_err(|error| Failure::new(error.to_string()));

@@ -87,8 +87,8 @@ async fn default_resources(
         .filter(|name| !used_by_upstreams.iter().any(|resource| covers(resource, name)))
         .cloned()
         .collect();
-    // A template such as `hubspot/*` sets the limits of its instances, such as `hubspot/acme`. An upstream for an instance
-    // must not get a definition of its own, which would override those limits.
+    // A template such as `hubspot/*` sets the limits of its instances, such as `hubspot/acme`. An upstream
+    // for an instance must not get a definition of its own, which would override those limits.
     let templates: Vec<_> = defined
         .iter()
         .chain(used_by_upstreams.iter().copied())
@@ -112,8 +112,8 @@ async fn default_resources(
     Ok(defaults)
 }
 
-/// Warns if an unused definition has a name like the upstream's. A misspelt upstream would otherwise silently get its preset's
-/// limits instead of the limits in the file.
+/// Warns if an unused definition has a name like the upstream's. A misspelt upstream would otherwise silently
+/// get its preset's limits instead of the limits in the file.
 fn warn_if_misspelt(name: &str, without_upstream: &[String]) {
     if let Some(suggestion) = nearest(name, without_upstream.iter().map(String::as_str)) {
         warn!(

@@ -1,7 +1,8 @@
 //! The vendors that the arguments of `tollgate up` and `dev` name, each with its limits.
 //!
-//! A flag belongs to the vendor before it: in `hubspot/acme --limit 10/s apollo/acme --limit 5/s`, each vendor gets one limit. clap
-//! collects each flag into one list, so [`Vendors`] also keeps the position of every argument.
+//! A flag belongs to the vendor before it: in `hubspot/acme --limit 10/s apollo/acme --limit 5/s`, each
+//! vendor gets one limit. clap collects each flag into one list, so [`Vendors`] also keeps the position of
+//! every argument.
 
 use std::path::{Path, PathBuf};
 
@@ -22,17 +23,18 @@ use crate::{Code, Failure, preset};
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 struct Declared {
-    /// A vendor, as `hunter=https://api.hunter.io` or by its preset as `hubspot/acme` or `'hubspot/*'`, or a file (TOML) with resources and
-    /// upstreams.
+    /// A vendor, as `hunter=https://api.hunter.io` or by its preset as `hubspot/acme` or `'hubspot/*'`, or a
+    /// file (TOML) with resources and upstreams.
     #[arg(value_name = "RESOURCE[=ORIGIN]|FILE", value_parser = parse_target)]
     targets: Vec<Target>,
 
-    /// A limit of the vendor before it, such as 10/s, 5000/day or "25 at once". Repeat for each. Without --preset, these limits
-    /// replace those of the vendor's preset.
+    /// A limit of the vendor before it, such as 10/s, 5000/day or "25 at once". Repeat for each. Without
+    /// --preset, these limits replace those of the vendor's preset.
     #[arg(long, value_name = "LIMIT")]
     limit: Vec<ShortLimit>,
 
-    /// The preset and plan of the vendor before it, such as hubspot:professional [default: the start of the resource's name].
+    /// The preset and plan of the vendor before it, such as hubspot:professional [default: the start of the
+    /// resource's name].
     #[arg(long, value_name = "PRESET")]
     preset: Vec<String>,
 }
@@ -79,8 +81,8 @@ impl Vendors {
         let mut upstreams: Vec<_> = upstreams.into_iter().map(|(_, upstream)| upstream).collect();
         let mut resources = Vec::new();
         for ((upstream, limits), preset_flags) in upstreams.iter_mut().zip(limits).zip(preset_flags) {
-            // Allow private addresses if the origin is explicitly loopback, such as `http://localhost`. The proxy normally
-            // refuses them, in case a vendor's DNS name resolves to this machine.
+            // Allow private addresses if the origin is explicitly loopback, such as `http://localhost`. The
+            // proxy normally refuses them, in case a vendor's DNS name resolves to this machine.
             upstream.allow_private = has_loopback_origin(upstream);
             resources.extend(resource_from_flags(upstream, &limits, &preset_flags, &presets).map_err(usage)?);
         }
@@ -116,8 +118,8 @@ fn group_by_vendor<T>(
     Ok(lists)
 }
 
-/// Builds the resource that an upstream's `--limit` and `--preset` flags define, or returns `None` without such flags. With
-/// `--preset`, also sets `upstream.preset`.
+/// Builds the resource that an upstream's `--limit` and `--preset` flags define, or returns `None` without
+/// such flags. With `--preset`, also sets `upstream.preset`.
 fn resource_from_flags(
     upstream: &mut UpstreamConfig,
     limits: &[ShortLimit],
@@ -141,7 +143,8 @@ fn resource_from_flags(
     };
     ShortLimit::check_distinct(limits).map_err(|problem| format!("{}: --limit {problem}", resource.name))?;
     resource.limits.extend(limits.iter().copied().map(Limit::from));
-    // No flag configures the circuit breaker, so turn it on with default settings unless the preset has its own.
+    // No flag configures the circuit breaker, so turn it on with default settings unless the preset has its
+    // own.
     resource.circuit_breaker.get_or_insert_default();
     Ok(Some(resource))
 }

@@ -13,9 +13,9 @@ use super::{DEFAULT_PORT, reachable};
 
 const UPSTREAMS_SHOWN_MAX: usize = 10;
 
-/// Lists the upstreams, the dashboard and the data directory. For an address that is not the default, also shows the
-/// environment variable that other commands need. `node` is the URL of the node's client port. `token_file` has the
-/// administrator's token, if `up` has created it.
+/// Lists the upstreams, the dashboard and the data directory. For an address that is not the default, also
+/// shows the environment variable that other commands need. `node` is the URL of the node's client port.
+/// `token_file` has the administrator's token, if `up` has created it.
 pub async fn text(
     proxy: &ProxyServer,
     client: &Client,

@@ -26,8 +26,8 @@ pub fn key(field: &FieldDescriptor) -> Option<&str> {
     Some(name)
 }
 
-/// Translates a validation error to a key and a problem in the file's terms: `limits[4].sliding_window.amount` becomes
-/// `limit[4].amount`. `location` is the resource's table.
+/// Translates a validation error to a key and a problem in the file's terms:
+/// `limits[4].sliding_window.amount` becomes `limit[4].amount`. `location` is the resource's table.
 pub fn translate_violation(
     location: &TableLocation<'_, '_>,
     resource: &v1::Resource,
@@ -59,7 +59,8 @@ fn limit_index(key: &str) -> Option<usize> {
     key.strip_prefix("limit[")?.strip_suffix(']')?.parse().ok()
 }
 
-/// The index of a limit among the file's tables. Returns `None` for a preset's limit that the file does not change.
+/// The index of a limit among the file's tables. Returns `None` for a preset's limit that the file does not
+/// change.
 fn limit_index_in_file(
     location: &TableLocation<'_, '_>,
     resource: &v1::Resource,
@@ -74,7 +75,8 @@ fn limit_index_in_file(
 
 /// Translates the path of a field to keys.
 fn path_to_keys(path: &str) -> String {
-    // The message type that the next part is a field of. Once it is `None`, the remaining parts are copied unchanged.
+    // The message type that the next part is a field of. Once it is `None`, the remaining parts are copied
+    // unchanged.
     let mut message = Some(v1::Resource::descriptor());
     let mut keys = Vec::new();
     for part in path.split('.') {
@@ -85,7 +87,8 @@ fn path_to_keys(path: &str) -> String {
         };
         message = field.kind().as_message().cloned();
 
-        // Leave out a kind such as `sliding_window`, because a file has its parameters directly in the limit's table.
+        // Leave out a kind such as `sliding_window`, because a file has its parameters directly in the
+        // limit's table.
         if oneof(&field).is_none() {
             keys.push(format!("{}{brackets}", key(&field).unwrap_or(name)));
         }

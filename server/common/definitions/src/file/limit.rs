@@ -1,5 +1,5 @@
-//! Reads limits from TOML. A limit starts from its base, the preset's limit of the same name, if there is one. Its `kind` is a
-//! word, and the parameters of the kind are in the same table as the limit's own fields.
+//! Reads limits from TOML. A limit starts from its base, the preset's limit of the same name, if there is
+//! one. Its `kind` is a word, and the parameters of the kind are in the same table as the limit's own fields.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use crate::{
     toml_reader::{Reader, Section},
 };
 
-/// Applies each section (a `[[resource.limit]]` table) to the base limit of the same name, and appends the limits of the
-/// other sections.
+/// Applies each section (a `[[resource.limit]]` table) to the base limit of the same name, and appends the
+/// limits of the other sections.
 pub fn read_limits<'i>(
     reader: &mut Reader<'i>,
     sections: Vec<Section<'_, 'i>>,
@@ -97,8 +97,8 @@ fn read_kind<'i>(
     inherited.cloned()
 }
 
-/// Reads the anchor of a fixed window, which says when each window starts. `period = "1month"` is another way to write
-/// `anchor = "month"`.
+/// Reads the anchor of a fixed window, which says when each window starts. `period = "1month"` is another way
+/// to write `anchor = "month"`.
 fn read_anchor<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, window: &mut DynamicMessage) {
     let Some(field) = window.descriptor().get_field_by_name("anchor") else { return };
     let mut anchor = read_single(reader, section, "anchor", &field, window);

@@ -1,4 +1,5 @@
-//! Resources as TOML files: `tollgate resource apply` reads them, and `tollgate resource get --output toml` writes them.
+//! Resources as TOML files: `tollgate resource apply` reads them, and `tollgate resource get --output toml`
+//! writes them.
 //!
 //! ```toml
 //! [[resource]]
@@ -11,13 +12,15 @@
 //! period = "24h"
 //! ```
 //!
-//! The keys are the fields of `resource.proto`. A list of tables has a singular key (`limit` for `limits`), an enum is a
-//! lower-case word, and a duration is a string such as `500ms` or `24h`. `deploy/resources.example.toml` is a commented example.
+//! The keys are the fields of `resource.proto`. A list of tables has a singular key (`limit` for `limits`),
+//! an enum is a lower-case word, and a duration is a string such as `500ms` or `24h`.
+//! `deploy/resources.example.toml` is a commented example.
 //!
 //! `limits = ["10/s", "25 at once"]` adds limits in their [short form](crate::short_limit).
 //!
-//! A resource can start from a preset, Tollgate's description of a vendor's limits. The file then sets only the fields that
-//! differ, and refers to limits by name. A file that is written from the server's definition does not refer to a preset.
+//! A resource can start from a preset, Tollgate's description of a vendor's limits. The file then sets only
+//! the fields that differ, and refers to limits by name. A file that is written from the server's definition
+//! does not refer to a preset.
 //!
 //! ```toml
 //! [[resource]]
@@ -53,7 +56,8 @@ use crate::toml_reader::Fault;
 pub struct FaultyFile(pub Vec<Fault>);
 
 impl FaultyFile {
-    /// Whether the file's only fault is that it has no `[[resource]]`. A file with only upstreams has this fault.
+    /// Whether the file's only fault is that it has no `[[resource]]`. A file with only upstreams has this
+    /// fault.
     pub fn only_lacks_resources(&self) -> bool {
         self.0.iter().all(|fault| fault.problem == read::NO_RESOURCES)
     }

@@ -1,5 +1,6 @@
-//! What `preset = "salesforce:enterprise"` in a file refers to: one plan of a vendor's preset. The plan expands to the definition
-//! from which the resource starts. The crate `tollgate_vendors` has the presets, and implements these traits.
+//! What `preset = "salesforce:enterprise"` in a file refers to: one plan of a vendor's preset. The plan
+//! expands to the definition from which the resource starts. The crate `tollgate_vendors` has the presets,
+//! and implements these traits.
 
 use std::collections::BTreeMap;
 

@@ -16,13 +16,13 @@ const EXAMPLE: &str = "deploy/resources.example.toml";
 pub(super) const NO_RESOURCES: &str =
     "this file defines no resources: start each resource with a [[resource]] line";
 
-/// Reads resources, and validates them as the server does. Fields that neither the file nor a preset sets stay absent: the
-/// server fills in the defaults.
+/// Reads resources, and validates them as the server does. Fields that neither the file nor a preset sets
+/// stay absent: the server fills in the defaults.
 ///
 /// # Errors
 ///
-/// Lists every fault with its line and key: invalid TOML, unknown keys, values of the wrong type, duplicate names, unknown
-/// presets and parameters, and violations of the rules in `resource.proto`.
+/// Lists every fault with its line and key: invalid TOML, unknown keys, values of the wrong type, duplicate
+/// names, unknown presets and parameters, and violations of the rules in `resource.proto`.
 pub fn read(text: &str, presets: &dyn PresetCatalog) -> Result<Vec<v1::Resource>, FaultyFile> {
     let table = parse(text, EXAMPLE).map_err(|fault| FaultyFile(vec![fault]))?;
     let mut reader = Reader::new(text);
@@ -43,7 +43,8 @@ pub fn read(text: &str, presets: &dyn PresetCatalog) -> Result<Vec<v1::Resource>
         return Err(FaultyFile(vec![Fault::of_text(None, NO_RESOURCES)]));
     }
 
-    // Validate only a file without faults, because the placeholders for faulty values would cause further errors.
+    // Validate only a file without faults, because the placeholders for faulty values would cause further
+    // errors.
     if reader.is_faultless() {
         validate(&mut reader, &resources);
     }
@@ -66,7 +67,8 @@ fn reject_misplaced_keys<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>
     }
 }
 
-/// Rejects repeated names, and applies the server's validation. Each resource comes with the place of its table in the file.
+/// Rejects repeated names, and applies the server's validation. Each resource comes with the place of its
+/// table in the file.
 fn validate<'i>(reader: &mut Reader<'i>, resources: &[(TableLocation<'_, 'i>, v1::Resource)]) {
     let mut line_by_name = BTreeMap::new();
     for (location, resource) in resources {

@@ -1,5 +1,6 @@
-//! Reads one resource from TOML, and merges it with its preset. A key in the file replaces the preset's value. The exceptions
-//! are handled here: limits merge by name, and costs and known operations are added to those of the preset.
+//! Reads one resource from TOML, and merges it with its preset. A key in the file replaces the preset's
+//! value. The exceptions are handled here: limits merge by name, and costs and known operations are added to
+//! those of the preset.
 
 use std::{collections::BTreeMap, mem};
 
@@ -46,7 +47,8 @@ pub fn resource<'i>(
 
     // Merge the file's lists with the preset's.
     let merged_limits = read_limits(reader, limit_sections, preset_limits.clone());
-    // A preset may pair a window with a token bucket. If the file changes only the window, scale the bucket to match.
+    // A preset may pair a window with a token bucket. If the file changes only the window, scale the bucket
+    // to match.
     resource.limits = spread::rescale_buckets(merged_limits, &preset_limits);
     resource.limits.extend(short_limits.into_iter().map(v1::Limit::from));
     append_preset_costs(&mut resource.operation_costs, preset_costs);
@@ -55,7 +57,8 @@ pub fn resource<'i>(
     resource
 }
 
-/// Reads `circuit_breaker` if it is a boolean. `true` keeps the preset's breaker or adds the default one. `false` removes it.
+/// Reads `circuit_breaker` if it is a boolean. `true` keeps the preset's breaker or adds the default one.
+/// `false` removes it.
 fn read_breaker_switch<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, base: &mut v1::Resource) {
     if !section.has_boolean("circuit_breaker") {
         return;
@@ -78,7 +81,8 @@ fn merge_known_operations(
     preset_operations: Vec<String>,
     section: &Section<'_, '_>,
 ) {
-    // A file that lists operations wants others to be noticed. So reset the preset's setting to the default, which reports them.
+    // A file that lists operations wants others to be noticed. So reset the preset's setting to the default,
+    // which reports them.
     if !resource.known_operations.is_empty() && !section.has("unknown_operations") {
         resource.set_unknown_operations(UnknownOperations::Unspecified);
     }
@@ -115,7 +119,8 @@ fn expand_preset<'i>(
         Ok(plan) => plan,
         Err(problem) => {
             reader.reject(section, "preset", problem);
-            // The parameters cannot be checked without the preset. Mark them as read, so that they are not reported as unknown.
+            // The parameters cannot be checked without the preset. Mark them as read, so that they are not
+            // reported as unknown.
             let _ = reader.section(section, "parameters");
             return None;
         }

@@ -1,5 +1,6 @@
-//! A preset can pair a fixed window, such as `minute`, with a token bucket, `minute-spread`, which keeps an import from using up the
-//! window in one burst. This module adjusts the bucket when a file changes its window.
+//! A preset can pair a fixed window, such as `minute`, with a token bucket, `minute-spread`, which keeps an
+//! import from using up the window in one burst. This module adjusts the bucket when a file changes its
+//! window.
 
 use tollgate_proto::v1::{FixedWindow, Limit, TokenBucket, limit::Kind};
 
@@ -9,9 +10,9 @@ const SUFFIX: &str = "-spread";
 /// The assumed highest cost of one call: it has to fit into the bucket, if it fits into the window.
 const COST_MAX: u64 = 10;
 
-/// Scales each bucket whose window the file has changed, unless the file also changes the bucket. Otherwise the bucket would
-/// still enforce the preset's old amount. If the window is in shadow mode, or is no longer a fixed
-/// window, the bucket is put in shadow mode.
+/// Scales each bucket whose window the file has changed, unless the file also changes the bucket. Otherwise
+/// the bucket would still enforce the preset's old amount. If the window is in shadow mode, or is no longer a
+/// fixed window, the bucket is put in shadow mode.
 pub fn rescale_buckets(mut limits: Vec<Limit>, preset: &[Limit]) -> Vec<Limit> {
     let merged = limits.clone();
     for limit in &mut limits {
@@ -44,7 +45,8 @@ fn find<'a>(limits: &'a [Limit], name: &str) -> Option<&'a Limit> {
     limits.iter().find(|limit| limit.name == name)
 }
 
-/// Scales the bucket's capacity in proportion to the window's amount, and refills it at the new window's rate.
+/// Scales the bucket's capacity in proportion to the window's amount, and refills it at the new window's
+/// rate.
 fn scaled(bucket: &TokenBucket, old: &FixedWindow, new: &FixedWindow) -> TokenBucket {
     let capacity = u128::from(bucket.capacity) * u128::from(new.amount) / u128::from(old.amount.max(1));
     let capacity = u64::try_from(capacity).unwrap_or(u64::MAX).max(COST_MAX).min(new.amount);

@@ -28,8 +28,8 @@ const REQUIRED: [&str; 11] = [
 
 /// Sets the fields of `message` that the section has keys for, and keeps the others.
 ///
-/// Skips the keys that the caller has already read, so read a field that has its own rule first. The caller also
-/// reads the fields of a `oneof`.
+/// Skips the keys that the caller has already read, so read a field that has its own rule first. The caller
+/// also reads the fields of a `oneof`.
 pub fn read_fields<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, message: &mut DynamicMessage) {
     for field in message.descriptor().fields().filter(|field| oneof(field).is_none()) {
         let Some(key) = key(&field).filter(|key| !section.was_read(key)) else { continue };

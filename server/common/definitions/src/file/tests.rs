@@ -385,7 +385,8 @@ fn the_error_for_a_file_that_is_not_toml_names_its_format() {
 
 #[test]
 fn monthly_and_weekly_limits_are_parsed_as_calendar_windows() {
-    // Reads a fixed window with these extra lines, checks that it survives being written, and returns its anchor.
+    // Reads a fixed window with these extra lines, checks that it survives being written, and returns its
+    // anchor.
     let anchor_of = |lines: &str| {
         let text = format!(
             "[[resource]]\nname = \"a/b\"\n[[resource.limit]]\nname = \"quota\"\nkind = \"fixed_window\"\namount = 5\n{lines}"

@@ -15,7 +15,8 @@ use crate::{
     text::steers_terminals,
 };
 
-/// Writes resources so that reading them gives the same definitions. Leaves out what the server sets, such as the generation.
+/// Writes resources so that reading them gives the same definitions. Leaves out what the server sets, such as
+/// the generation.
 pub fn write(resources: &[v1::Resource]) -> String {
     let mut tables = Vec::new();
     for resource in resources {
@@ -81,7 +82,8 @@ fn clear_limit_defaults(limit: &mut v1::Limit) {
     }
 }
 
-/// Unsets a field that has the value `default`. In protobuf, a field is unset if it has the zero value of its type.
+/// Unsets a field that has the value `default`. In protobuf, a field is unset if it has the zero value of its
+/// type.
 fn clear_if_default<T: Default + PartialEq>(field: &mut T, default: T) {
     if *field == default {
         *field = T::default();
@@ -141,7 +143,8 @@ fn lines(message: &DynamicMessage) -> String {
     entries.into_iter().map(|(key, value)| key + " = " + &value).collect()
 }
 
-/// A string in TOML syntax. Also escapes the non-ASCII control characters that the `toml` crate would pass to a terminal.
+/// A string in TOML syntax. Also escapes the non-ASCII control characters that the `toml` crate would pass to
+/// a terminal.
 fn quoted(text: &str) -> String {
     if !text.contains(|character: char| steers_terminals(character) && !character.is_ascii()) {
         return toml::Value::from(text).to_string();
@@ -157,7 +160,8 @@ fn quoted(text: &str) -> String {
     format!("\"{escaped}\"")
 }
 
-/// A value in TOML syntax. Returns `None` for a value that needs a table, and for one that a file cannot express.
+/// A value in TOML syntax. Returns `None` for a value that needs a table, and for one that a file cannot
+/// express.
 fn literal(field: &FieldDescriptor, value: &Value) -> Option<String> {
     match (value, field.kind()) {
         (Value::String(text), _) => Some(quoted(text)),

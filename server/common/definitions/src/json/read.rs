@@ -1,5 +1,6 @@
-//! Reads any message of the API from JSON, in the forms that programs and people write: names as in the `.proto` or in camel
-//! case, durations as `"25s"` or a number of seconds, enum words in any letter case, and numbers in quotes.
+//! Reads any message of the API from JSON, in the forms that programs and people write: names as in the
+//! `.proto` or in camel case, durations as `"25s"` or a number of seconds, enum words in any letter case, and
+//! numbers in quotes.
 
 use std::{collections::HashMap, fmt};
 
@@ -38,7 +39,8 @@ pub(super) struct Reader {
     pub(super) bytes: Bytes,
 }
 
-/// The path of a value, for errors. Each step refers to its parent: an `Item` is in a list, and an `Entry` is in a map.
+/// The path of a value, for errors. Each step refers to its parent: an `Item` is in a list, and an `Entry` is
+/// in a map.
 #[derive(Clone, Copy)]
 pub(super) enum FieldPath<'a> {
     Root,
@@ -167,13 +169,15 @@ impl Reader {
     }
 }
 
-/// Null means absent. So does an empty string in a field that is not text: tools send it for a blank form field.
+/// Null means absent. So does an empty string in a field that is not text: tools send it for a blank form
+/// field.
 fn means_absent(json: &Json, field: &FieldDescriptor) -> bool {
     let is_text = !field.is_list() && matches!(field.kind(), Kind::String | Kind::Bytes);
     json.is_null() || (!is_text && json == "")
 }
 
-/// Whether this is an entry such as `"kind": "token_bucket"`, which the writer adds next to the field of a `oneof`.
+/// Whether this is an entry such as `"kind": "token_bucket"`, which the writer adds next to the field of a
+/// `oneof`.
 fn is_oneof_tag(
     descriptor: &MessageDescriptor,
     name: &str,

@@ -1,6 +1,7 @@
 //! Reads single values from JSON: numbers, enum words, durations and bytes.
 //!
-//! For an invalid value, each method calls `reject`, which records a fault at the field `place` and returns `None`.
+//! For an invalid value, each method calls `reject`, which records a fault at the field `place` and returns
+//! `None`.
 
 use std::{fmt, time::Duration};
 
@@ -87,7 +88,8 @@ impl Reader {
     }
 
     fn enum_number(&mut self, descriptor: &EnumDescriptor, json: &Json, place: FieldPath<'_>) -> Option<i32> {
-        // Accept an enum's number only when reading protobuf's own JSON format, which `Bytes::Base64` indicates.
+        // Accept an enum's number only when reading protobuf's own JSON format, which `Bytes::Base64`
+        // indicates.
         if self.bytes == Bytes::Base64
             && let Some(number) = json.as_i64()
         {
@@ -120,7 +122,8 @@ impl Reader {
                     Err(_) => return self.reject(place, "must be base64"),
                 }
             }
-            // Serialize any other value again. It may be a vendor's response body that the caller's tool has already parsed.
+            // Serialize any other value again. It may be a vendor's response body that the caller's tool has
+            // already parsed.
             (json, Bytes::Text) => json.to_string().into_bytes(),
             (json, Bytes::Base64) => {
                 return self.reject(place, format_args!("must be base64, not {}", Shown(json)));

@@ -1,7 +1,8 @@
-//! Converts budgets and queue settings from and to messages. A budget gives some consumers a share of a resource's limits.
+//! Converts budgets and queue settings from and to messages. A budget gives some consumers a share of a
+//! resource's limits.
 //!
-//! `wire` is a protobuf message. A reading function records each invalid field in `fields`, and may then return `None`.
-//! Names pass through `visible`, which removes invisible characters.
+//! `wire` is a protobuf message. A reading function records each invalid field in `fields`, and may then
+//! return `None`. Names pass through `visible`, which removes invisible characters.
 
 use tollgate_model::{
     Budget, BudgetName, BudgetShare, Label, LimitName, OpenHours, Queueing, Schedule, TimeZoneName,

@@ -1,4 +1,5 @@
-//! Converts a vendor's current condition to messages: the state of its circuits, the calls that it has refused, and its pace.
+//! Converts a vendor's current condition to messages: the state of its circuits, the calls that it has
+//! refused, and its pace.
 
 use tollgate_model::{
     CallOutcome, CallScope, CircuitState, CircuitStatus, PaceCause, PaceStatus, Refusals, RefusedCalls,
@@ -29,7 +30,8 @@ pub fn condition(condition: VendorCondition) -> v1::VendorCondition {
     }
 }
 
-/// Converts a group of calls that the vendor has refused, with the pause or the reduced rate that now applies to them.
+/// Converts a group of calls that the vendor has refused, with the pause or the reduced rate that now applies
+/// to them.
 pub fn refused_calls(refused: RefusedCalls) -> v1::RefusedCalls {
     let RefusedCalls { calls, pause: paused, pace: paced } = refused;
     v1::RefusedCalls { calls: Some(call_scope(calls)), pause: paused.map(pause), pace: paced.map(pace) }

@@ -1,8 +1,8 @@
-//! Reads a resource's definition from its message: types, enums and defaults. The rules that span fields, and the ranges, are
-//! checked by the limiter crate ([`Resource::validate`]).
+//! Reads a resource's definition from its message: types, enums and defaults. The rules that span fields, and
+//! the ranges, are checked by the limiter crate ([`Resource::validate`]).
 //!
-//! `wire` is a protobuf message. A reading function records each invalid field in `fields`, and may then return `None`.
-//! Names pass through `visible`, which removes invisible characters.
+//! `wire` is a protobuf message. A reading function records each invalid field in `fields`, and may then
+//! return `None`. Names pass through `visible`, which removes invisible characters.
 
 use tollgate_model::{
     Anchor, Concurrency, Description, Dimension, FixedWindow, InstanceRules, Label, LeakyBucket, Limit,
@@ -99,9 +99,9 @@ fn read_operation_cost(fields: &mut Fields, path: &str, wire: &v1::OperationCost
     Some(OperationCost { operation, cost: wire.cost })
 }
 
-/// The default dispatch tolerance. It is a
-/// twentieth of the shortest window, between 200 ms and 500 ms. A program's first call needs the 200 ms. The tolerance never
-/// exceeds a quarter of the window, because little of the window would remain usable.
+/// The default dispatch tolerance. It is a twentieth of the shortest window, between 200 ms and 500 ms. A
+/// program's first call needs the 200 ms. The tolerance never exceeds a quarter of the window, because little
+/// of the window would remain usable.
 fn default_tolerance(limits: &[Limit]) -> Nanos {
     let windows = limits.iter().filter_map(|limit| match &limit.kind {
         LimitKind::FixedWindow(window) => Some(window.period),
@@ -189,7 +189,8 @@ fn read_fixed_window(fields: &mut Fields, path: &str, wire: v1::FixedWindow) -> 
         None => fields.span(&path_of("period"), wire.period),
     };
 
-    // The skew is how far the vendor's clock may differ from ours. It does not matter if the first request starts the window.
+    // The skew is how far the vendor's clock may differ from ours. It does not matter if the first request
+    // starts the window.
     let default_skew = match anchor {
         Anchor::FirstRequest => Nanos::ZERO,
         _ => divided(period, 100).min(CLOCK_SKEW_MAX),
@@ -211,7 +212,8 @@ fn read_anchor(fields: &mut Fields, path: &str, wire: &v1::FixedWindow) -> Optio
         v1::Anchor::Unspecified | v1::Anchor::Epoch => Anchor::Epoch,
         v1::Anchor::FirstRequest => Anchor::FirstRequest,
         v1::Anchor::Midnight => Anchor::Midnight(zone),
-        // An unset day is 0, and becomes the first of the month, or Monday. `Resource::validate` rejects a day above 31.
+        // An unset day is 0, and becomes the first of the month, or Monday. `Resource::validate` rejects a
+        // day above 31.
         v1::Anchor::Month => Anchor::Month(zone, u8::try_from(wire.month_day.max(1)).unwrap_or(u8::MAX)),
         v1::Anchor::Week => Anchor::Week(zone, (weekday as u8).max(1)),
     })
@@ -240,8 +242,8 @@ fn follows_calendar(anchor: v1::Anchor) -> bool {
     matches!(anchor, v1::Anchor::Midnight | v1::Anchor::Week | v1::Anchor::Month)
 }
 
-/// Reads a concurrency limit. If only one of `lease_default` and `lease_max` is set, the other is chosen so that
-/// `lease_default` does not exceed `lease_max`.
+/// Reads a concurrency limit. If only one of `lease_default` and `lease_max` is set, the other is chosen so
+/// that `lease_default` does not exceed `lease_max`.
 fn read_concurrency(fields: &mut Fields, path: &str, wire: v1::Concurrency) -> Concurrency {
     let mut read = |field: &str, given, default| fields.span_or(&format!("{path}.{field}"), given, default);
     let given_or_default = read("lease_default", wire.lease_default, LEASE_DEFAULT);

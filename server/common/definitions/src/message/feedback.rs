@@ -1,4 +1,5 @@
-//! Converts a resource's circuit breaker and feedback rules from and to messages. Both say how it reacts to the vendor's responses.
+//! Converts a resource's circuit breaker and feedback rules from and to messages. Both say how it reacts to
+//! the vendor's responses.
 
 use tollgate_model::{CircuitBreaker, FeedbackRules, Label, Scope};
 use tollgate_proto::v1;

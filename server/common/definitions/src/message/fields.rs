@@ -21,7 +21,8 @@ impl Invalid {
 
 /// The wrong fields of a message found so far.
 ///
-/// For an invalid field, each method records the error and returns a placeholder. [`Fields::finish`] then returns the errors.
+/// For an invalid field, each method records the error and returns a placeholder. [`Fields::finish`] then
+/// returns the errors.
 #[derive(Default)]
 pub struct Fields(Vec<Violation>);
 

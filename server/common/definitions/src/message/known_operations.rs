@@ -8,8 +8,8 @@ use crate::text::visible;
 
 const NAMES: &str = "UNKNOWN_OPERATIONS_ACCEPT, UNKNOWN_OPERATIONS_REPORT or UNKNOWN_OPERATIONS_REFUSE";
 
-/// Reads the patterns of the known operations, such as `contacts/**`, and what happens to a request for any other operation.
-/// By default, others are reported if there are patterns, and accepted if there are none.
+/// Reads the patterns of the known operations, such as `contacts/**`, and what happens to a request for any
+/// other operation. By default, others are reported if there are patterns, and accepted if there are none.
 pub fn known_operations(fields: &mut Fields, wire: &v1::Resource) -> Option<KnownOperations> {
     let patterns = read_each(wire.known_operations.iter().collect(), |index, pattern: &String| {
         fields.name(&format!("known_operations[{index}]"), Label::new(&visible(pattern)))

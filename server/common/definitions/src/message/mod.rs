@@ -1,7 +1,8 @@
 //! Converts resource definitions between protobuf messages and the limiter's types.
 //!
-//! Reading a message validates it and fills in the defaults from `resource.proto`, so the limiter never sees an invalid or missing
-//! value. Errors use the API's field names. A written message includes all defaults, and the restrictions from operators and vendors.
+//! Reading a message validates it and fills in the defaults from `resource.proto`, so the limiter never sees
+//! an invalid or missing value. Errors use the API's field names. A written message includes all defaults,
+//! and the restrictions from operators and vendors.
 
 mod availability;
 mod budget;

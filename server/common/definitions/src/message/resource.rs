@@ -13,7 +13,8 @@ use super::{
     scope::scope_to_wire,
 };
 
-/// The definition with all its defaults spelt out, the pauses and key states that operators set, and what the vendor reports.
+/// The definition with all its defaults spelt out, the pauses and key states that operators set, and what the
+/// vendor reports.
 pub fn resource(stored: StoredResource) -> v1::Resource {
     let StoredResource {
         resource,

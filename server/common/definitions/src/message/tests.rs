@@ -40,7 +40,8 @@ fn concurrency(lease_default: Option<Duration>, lease_max: Option<Duration>) -> 
 
 #[test]
 fn unset_fields_of_a_resource_and_its_sliding_window_get_their_defaults() {
-    // The default tolerance is a twentieth of the window, within 200 to 500 ms, but at most a quarter of the window.
+    // The default tolerance is a twentieth of the window, within 200 to 500 ms, but at most a quarter of the
+    // window.
     let one_second = parse_resource_with(sliding_window(Some(Duration { seconds: 1, nanos: 0 })));
     assert_eq!(one_second.dispatch_tolerance, Nanos::from_millis(200));
     let LimitKind::SlidingWindow(window) = &one_second.limits[0].kind else {
@@ -71,7 +72,8 @@ fn unset_fields_of_a_fixed_window_get_their_defaults() {
         ..Default::default()
     };
 
-    // The default clock skew is a hundredth of the period, up to 1 s. A window that starts with a request has none.
+    // The default clock skew is a hundredth of the period, up to 1 s. A window that starts with a request has
+    // none.
     for (wire, anchor, period, skew) in [
         (fixed_window(v1::Anchor::Unspecified, seconds(60)), Anchor::Epoch, 60, Nanos::from_millis(600)),
         (fixed_window(v1::Anchor::Epoch, seconds(3600)), Anchor::Epoch, 3600, Nanos::from_secs(1)),

@@ -27,7 +27,8 @@ impl<'t, 'i> TableLocation<'t, 'i> {
         reader.lines.line(self.offset)
     }
 
-    /// The `name` of each table in the list under a key. A table without a name yields `""`, so that indexes match the list.
+    /// The `name` of each table in the list under a key. A table without a name yields `""`, so that indexes
+    /// match the list.
     pub fn names(&self, key: &str) -> impl Iterator<Item = &'t str> {
         let tables = self.table.get(key).and_then(|list| list.get_ref().as_array());
         tables.into_iter().flatten().map(|table| {
@@ -36,7 +37,8 @@ impl<'t, 'i> TableLocation<'t, 'i> {
         })
     }
 
-    /// The offset of the value at a path such as `limit[2].period`. For an absent value, the offset of its nearest parent.
+    /// The offset of the value at a path such as `limit[2].period`. For an absent value, the offset of its
+    /// nearest parent.
     fn offset_of(&self, path: &str) -> usize {
         let mut offset = self.offset;
         let mut table = Some(self.table);

@@ -1,8 +1,9 @@
-//! Reads TOML so that *all* faults of a file are reported at once, each with its line and its key, and an unknown key with
-//! the nearest known one. Deserializing with serde would stop at the first.
+//! Reads TOML so that *all* faults of a file are reported at once, each with its line and its key, and an
+//! unknown key with the nearest known one. Deserializing with serde would stop at the first.
 //!
-//! To read a file, call [`parse`] and wrap the result with [`Section::root`]. Ask a [`Reader`] for each key that a section may have,
-//! and then call [`Reader::finish`], which reports all other keys. [`Reader::into_faults`] returns the faults.
+//! To read a file, call [`parse`] and wrap the result with [`Section::root`]. Ask a [`Reader`] for each key
+//! that a section may have, and then call [`Reader::finish`], which reports all other keys.
+//! [`Reader::into_faults`] returns the faults.
 //!
 //! The lifetime `'i` is that of the input text, and `'t` is that of the parsed table.
 
@@ -25,15 +26,16 @@ use syntax::{thousands_hint, without_separators};
 pub use self::{fault::Fault, location::TableLocation, syntax::parse};
 pub use crate::nearest::unknown;
 
-/// Reads the values of a parsed file, and collects its faults. A method returns `None` or an empty list if its key is absent. It also
-/// does so for an invalid value, after recording a fault.
+/// Reads the values of a parsed file, and collects its faults. A method returns `None` or an empty list if
+/// its key is absent. It also does so for an invalid value, after recording a fault.
 pub struct Reader<'i> {
     text: &'i str,
     lines: LineEnds,
     faults: Vec<Fault>,
 }
 
-/// A table that is being read. It records which keys were read, so that [`Reader::finish`] can refuse the others as unknown.
+/// A table that is being read. It records which keys were read, so that [`Reader::finish`] can refuse the
+/// others as unknown.
 pub struct Section<'t, 'i> {
     /// Such as `resource[2].limit[0]`. Empty for the whole file.
     path: String,
@@ -211,8 +213,8 @@ impl<'i> Reader<'i> {
         }
     }
 
-    /// Like `finish`, for a table that lacks a key such as `kind`, whose value determines which other keys are allowed. Reports
-    /// only misspellings of that `missing` key.
+    /// Like `finish`, for a table that lacks a key such as `kind`, whose value determines which other keys
+    /// are allowed. Reports only misspellings of that `missing` key.
     pub fn finish_without(&mut self, section: Section<'_, 'i>, missing: &str) {
         for key in section.unread().filter(|key| nearest(key.get_ref(), [missing].into_iter()).is_some()) {
             self.reject_unknown_key(&section, key, &[missing]);

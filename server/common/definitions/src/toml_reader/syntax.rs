@@ -14,7 +14,8 @@ pub fn parse<'i>(text: &'i str, example: &str) -> Result<Spanned<DeTable<'i>>, F
     DeTable::parse(text).map_err(|error| explain_error(text, &error, example))
 }
 
-/// Looks for a file in another format, and then for a common mistake in the line. Falls back to the parser's message.
+/// Looks for a file in another format, and then for a common mistake in the line. Falls back to the parser's
+/// message.
 fn explain_error(text: &str, error: &toml::de::Error, example: &str) -> Fault {
     if let Some(format) = other_format(text) {
         let problem = format!("this is {format}, not TOML; see {example} for an example");
@@ -58,7 +59,8 @@ fn starts_json(line: &str) -> bool {
     }
 }
 
-/// Whether a spreadsheet has saved the file. It adds separators for empty columns, and quotes lines as in `"name = ""a/b"""`.
+/// Whether a spreadsheet has saved the file. It adds separators for empty columns, and quotes lines as in
+/// `"name = ""a/b"""`.
 fn is_csv(text: &str, first_line: &str) -> bool {
     let has_empty_columns = first_line.starts_with("[[") && first_line.ends_with([',', ';']);
     let has_quoted_line =

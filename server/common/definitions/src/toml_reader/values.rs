@@ -1,4 +1,5 @@
-//! Reads the kinds of value that resources, presets and routes share: required keys, durations, and a string or a list of strings.
+//! Reads the kinds of value that resources, presets and routes share: required keys, durations, and a string
+//! or a list of strings.
 
 use std::{fmt, str::FromStr, time};
 
@@ -51,8 +52,8 @@ impl<'i> Reader<'i> {
         self.parse_all(section, key, &texts)
     }
 
-    /// Reads a string, or a list of strings that may be empty. If a string does not parse, the fault names the key, whereas
-    /// [`Reader::each_text`] names the item.
+    /// Reads a string, or a list of strings that may be empty. If a string does not parse, the fault names
+    /// the key, whereas [`Reader::each_text`] names the item.
     pub fn zero_or_more<T>(&mut self, section: &mut Section<'_, 'i>, key: &str) -> Vec<T>
     where
         T: FromStr<Err: fmt::Display>,

@@ -19,18 +19,19 @@ use tracing::debug;
 use super::{Accepted, ConnectionSlot, RemotePeer, TokenSlot};
 use crate::tls::{LiveTls, MaybeTls};
 
-/// How long a new client may take for the TLS handshake, the HTTP/2 connection preface and the header of the first frame.
-/// Even satellite links need less than 3 s.
+/// How long a new client may take for the TLS handshake, the HTTP/2 connection preface and the header of the
+/// first frame. Even satellite links need less than 3 s.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first bytes that every HTTP/2 client sends.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How many bytes a new HTTP/2 client must send before its deadline: the preface and the 9-byte header of the SETTINGS frame that
-/// follows it (RFC 9113, 3.4). From then on, keep-alive pings detect a dead connection.
+/// How many bytes a new HTTP/2 client must send before its deadline: the preface and the 9-byte header of the
+/// SETTINGS frame that follows it (RFC 9113, 3.4). From then on, keep-alive pings detect a dead connection.
 const HANDSHAKE_BYTES: usize = PREFACE.len() + 9;
 
-/// An accepted connection. Reads fail if the client does not finish its TLS and HTTP/2 handshakes within `HANDSHAKE_TIMEOUT`.
+/// An accepted connection. Reads fail if the client does not finish its TLS and HTTP/2 handshakes within
+/// `HANDSHAKE_TIMEOUT`.
 pub struct Connection {
     stream: MaybeTls,
     from: SocketAddr,
@@ -38,8 +39,8 @@ pub struct Connection {
     handshake: Option<Handshake>,
     /// Records which access token the connection counts against.
     token_slot: Arc<TokenSlot>,
-    /// Whether the connection is closing because its access token has too many connections. It is set when the error response is
-    /// written, and makes all later reads return EOF.
+    /// Whether the connection is closing because its access token has too many connections. It is set when
+    /// the error response is written, and makes all later reads return EOF.
     is_closing: bool,
     /// Counts the connection against the port's limits until it is dropped.
     _connection_slot: ConnectionSlot,
@@ -71,7 +72,8 @@ impl Connection {
         })
     }
 
-    /// Returns the client's address, TLS status and other connection details, which are attached to each of its requests.
+    /// Returns the client's address, TLS status and other connection details, which are attached to each of
+    /// its requests.
     pub fn remote_peer(&self) -> RemotePeer {
         RemotePeer {
             address: self.from,
@@ -80,8 +82,9 @@ impl Connection {
         }
     }
 
-    /// Starts closing the connection if the client's access token has too many connections. It is called before each write to the
-    /// socket, so the connection closes only once the error response is being written.
+    /// Starts closing the connection if the client's access token has too many connections. It is called
+    /// before each write to the socket, so the connection closes only once the error response is being
+    /// written.
     fn close_if_token_is_over_limit(&mut self, context: &mut Context<'_>) {
         if !self.is_closing && self.token_slot.is_refused() {
             self.is_closing = true;
@@ -92,8 +95,9 @@ impl Connection {
 }
 
 impl Handshake {
-    /// Checks newly received bytes against the HTTP/2 preface. Returns true if the preface is complete, or if the client does not
-    /// speak HTTP/2. For an HTTP/1 client, the HTTP library enforces its own deadline for the request head.
+    /// Checks newly received bytes against the HTTP/2 preface. Returns true if the preface is complete, or if
+    /// the client does not speak HTTP/2. For an HTTP/1 client, the HTTP library enforces its own deadline for
+    /// the request head.
     fn advance(&mut self, bytes: &[u8]) -> bool {
         let expected = PREFACE.get(self.received..).unwrap_or_default();
         let is_preface = bytes.iter().zip(expected).all(|(byte, expected)| byte == expected);

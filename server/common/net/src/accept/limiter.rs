@@ -31,7 +31,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Counts a new connection from `address` until the returned guard is dropped. Returns `None` if a limit is reached.
+    /// Counts a new connection from `address` until the returned guard is dropped. Returns `None` if a limit
+    /// is reached.
     pub fn take(self: &Arc<ConnectionLimiter>, address: IpAddr) -> Option<ConnectionSlot> {
         let mut open = self.open.lock();
         let address_count = open.by_address.get(&address).copied().unwrap_or(0);

@@ -32,14 +32,14 @@ impl RemotePeer {
         self.address
     }
 
-    /// Returns whether the connection may be used. The first call counts the connection against the access token `token`. If that
-    /// token has too many connections, this also marks the connection to be closed.
+    /// Returns whether the connection may be used. The first call counts the connection against the access
+    /// token `token`. If that token has too many connections, this also marks the connection to be closed.
     pub fn admits(&self, token: TokenId) -> bool {
         self.token_slot.admits(token)
     }
 
-    /// The DNS names of the client's certificate, which is valid and signed by one of the port's authorities. Empty if
-    /// the client presented none.
+    /// The DNS names of the client's certificate, which is valid and signed by one of the port's authorities.
+    /// Empty if the client presented none.
     pub fn certificate_names(&self) -> &[String] {
         match self.tls_status.get() {
             Some(TlsStatus::Certificate(names)) => names,

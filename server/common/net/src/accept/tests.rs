@@ -78,7 +78,8 @@ async fn a_new_connection_is_closed_if_its_access_token_has_too_many_connections
     let mut connections = pin!(connections);
     let mut clients = Vec::new();
     let mut served = Vec::new();
-    // A token is refused once it holds as many connections as remain free. With 4 in total, token 1 therefore gets 2.
+    // A token is refused once it holds as many connections as remain free. With 4 in total, token 1 therefore
+    // gets 2.
     for (token, is_admitted) in [(1, true), (1, true), (1, false), (2, true)] {
         clients.push(TcpStream::connect(address).await.unwrap());
         let mut connection = connections.next().await.unwrap().unwrap();

@@ -14,16 +14,16 @@ const ALIASES: [(&str, &str); 5] = [
     ("information", "info"),
 ];
 
-/// Validates a filter such as `warn` or `info,tollgate_replica=debug`, and translates level aliases to the names that `tracing`
-/// uses.
+/// Validates a filter such as `warn` or `info,tollgate_replica=debug`, and translates level aliases to the
+/// names that `tracing` uses.
 ///
 /// # Errors
 ///
-/// Fails on a bare word that is not a level, unless another directive sets the default level. `tracing` would treat the word as a
-/// module name, and silence all other modules.
+/// Fails on a bare word that is not a level, unless another directive sets the default level. `tracing` would
+/// treat the word as a module name, and silence all other modules.
 pub fn log_filter(text: &str) -> Result<String, String> {
-    // Pass a filter with `tracing` span directives (`[...]`) on unchanged. They can contain commas and equals signs, which
-    // `normalize_directives` would split at.
+    // Pass a filter with `tracing` span directives (`[...]`) on unchanged. They can contain commas and equals
+    // signs, which `normalize_directives` would split at.
     let filter = if text.contains('[') { text.to_owned() } else { normalize_directives(text)? };
     match EnvFilter::try_new(&filter) {
         Ok(_) => Ok(filter),
@@ -31,7 +31,8 @@ pub fn log_filter(text: &str) -> Result<String, String> {
     }
 }
 
-/// Translates the level aliases in comma-separated directives. Rejects a word that looks like a misspelled level.
+/// Translates the level aliases in comma-separated directives. Rejects a word that looks like a misspelled
+/// level.
 fn normalize_directives(text: &str) -> Result<String, String> {
     let directives: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     let sets_default_level = directives.iter().any(|directive| parse_level(directive).is_some());

@@ -1,4 +1,5 @@
-//! Keeps users' log filters working when a module moves. A filter names targets, and a target is the path of a module.
+//! Keeps users' log filters working when a module moves. A filter names targets, and a target is the path of
+//! a module.
 
 /// The modules that moved after 0.1.0, each with its current path. Longer paths must come first.
 const MOVED_AFTER_0_1: [(&str, &str); 3] = [
@@ -44,7 +45,8 @@ pub fn with_current_targets(filter: &str) -> String {
         filter = filter.replace(former, current);
     }
 
-    // Sort parent modules before their children. Both can yield a directive for the same new path, and the later directive wins.
+    // Sort parent modules before their children. Both can yield a directive for the same new path, and the
+    // later directive wins.
     let mut user_directives: Vec<_> = filter.split(',').map(split_target).collect();
     user_directives.sort_by_key(|(target, _)| target.len());
     let mut directives = Vec::new();

@@ -9,8 +9,8 @@ use tokio::net::TcpSocket;
 
 use super::listening_process;
 
-/// The listen backlog, capped by `net.core.somaxconn`. It is large because a whole fleet connects at once after a failover, and a
-/// client that finds the backlog full retries only a second later.
+/// The listen backlog, capped by `net.core.somaxconn`. It is large because a whole fleet connects at once
+/// after a failover, and a client that finds the backlog full retries only a second later.
 const BACKLOG: u32 = 16_384;
 
 /// Returns advice for the operator on how to fix a bind error.

@@ -1,8 +1,8 @@
 //! Percent-encodes the characters of a request target that hyper refuses, and that curl, Go and nginx allow.
 //!
-//! A Salesforce query such as `?q=Amount>5` is an example. hyper has no setting for this, so the bytes are changed before it
-//! reads them. `Framing` finds the bytes to escape. A read that has none goes straight to hyper. Any other read is escaped into a
-//! queue, which hyper reads first.
+//! A Salesforce query such as `?q=Amount>5` is an example. hyper has no setting for this, so the bytes are
+//! changed before it reads them. `Framing` finds the bytes to escape. A read that has none goes straight to
+//! hyper. Any other read is escaped into a queue, which hyper reads first.
 
 mod framing;
 
@@ -37,7 +37,8 @@ impl<S> EscapeTargets<S> {
 }
 
 impl<S: AsyncRead + Unpin> EscapeTargets<S> {
-    /// Peeks at the first bytes, and returns whether they rule out HTTP/2. Returns false if escaping is disabled.
+    /// Peeks at the first bytes, and returns whether they rule out HTTP/2. Returns false if escaping is
+    /// disabled.
     pub async fn is_http1(&mut self) -> bool {
         if self.framing.is_stopped() {
             return false;
@@ -147,7 +148,8 @@ mod tests {
         "GET /q?a$1 HTTP/1.1\r\nx: a>b\r\n\r\n\r\n\
          POST /$ HTTP/1.1\r\nContent-Length: 19\r\n\r\nGET /> HTTP/1.1\r\n\r\n\
          GET /$ HTTP/1.1\n\n",
-        // A chunked body stays unchanged, with its trailer. Its 10-byte chunk contains what looks like the end of the body.
+        // A chunked body stays unchanged, with its trailer. Its 10-byte chunk contains what looks like the
+        // end of the body.
         "POST / HTTP/1.1\r\ncontent-length: 1\r\nTransfer-Encoding: chunked\r\n\r\n\
          A;x=>\r\n\r\n0\r\n\r\n/>>\r\n0\r\nt: >\r\n\r\n\
          GET /$ HTTP/1.1\r\n\r\n",

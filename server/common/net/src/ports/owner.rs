@@ -10,8 +10,8 @@ const INODE_COLUMN: usize = 9;
 /// The state of a socket that listens, in `/proc/net/tcp`.
 const LISTENS: &str = "0A";
 
-/// The id of the process that listens on `port`. Returns `None` on a system without `/proc`, for another user's
-/// process, and if several processes have the port at different addresses.
+/// The id of the process that listens on `port`. Returns `None` on a system without `/proc`, for another
+/// user's process, and if several processes have the port at different addresses.
 pub fn listening_process(port: u16) -> Option<u32> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let lines = tables.iter().flat_map(|table| table.lines());

@@ -17,7 +17,8 @@ pub struct Port {
 }
 
 impl Port {
-    /// Starts serving a port. `refused` counts the connections that were closed for exceeding a connection limit.
+    /// Starts serving a port. `refused` counts the connections that were closed for exceeding a connection
+    /// limit.
     pub fn serve(
         audience: Audience,
         listener: TcpListener,

@@ -1,6 +1,7 @@
 //! HTTP/1.1 and HTTP/2 on one connection.
 //!
-//! This drives hyper directly. tonic's server would add a timer and two boxed copies of the services to every request.
+//! This drives hyper directly. tonic's server would add a timer and two boxed copies of the services to every
+//! request.
 
 use std::{pin::pin, time::Duration};
 
@@ -17,25 +18,28 @@ use tracing::debug;
 use super::{Audience, Services, escape::EscapeTargets};
 use crate::accept::Connection;
 
-/// After this much idle time, the node sends a keep-alive ping, and waits as long again for its acknowledgement. Otherwise the
-/// connections of vanished clients would stay open forever.
+/// After this much idle time, the node sends a keep-alive ping, and waits as long again for its
+/// acknowledgement. Otherwise the connections of vanished clients would stay open forever.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
-/// Maximum number of concurrent calls on one HTTP/2 connection; the client queues further calls. The node's `grpc` module
-/// reserves about a thousand of these streams for calls that do not wait for a permit, such as releases.
+/// Maximum number of concurrent calls on one HTTP/2 connection; the client queues further calls. The node's
+/// `grpc` module reserves about a thousand of these streams for calls that do not wait for a permit, such as
+/// releases.
 const STREAMS_PER_CONNECTION_MAX: u32 = 16_384;
 
 /// The connection's HTTP/2 flow-control window.
 ///
-/// Its size also sets the threshold of the h2 crate's flood protection (RUSTSEC-2026-0258). h2 charges a small frame 256 bytes
-/// minus its length, and closes the connection when the charges exceed half the window. This size allows one small request on
-/// every stream, because that many can arrive at once after this node has stalled.
+/// Its size also sets the threshold of the h2 crate's flood protection (RUSTSEC-2026-0258). h2 charges a
+/// small frame 256 bytes minus its length, and closes the connection when the charges exceed half the window.
+/// This size allows one small request on every stream, because that many can arrive at once after this node
+/// has stalled.
 const CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * STREAMS_PER_CONNECTION_MAX;
 
 /// Maximum total size of a call's headers.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 
-/// Serves requests until the client closes the connection, or after `stop` until the open requests have ended.
+/// Serves requests until the client closes the connection, or after `stop` until the open requests have
+/// ended.
 pub async fn serve(
     connection: Connection,
     audience: Audience,
@@ -51,7 +55,8 @@ pub async fn serve(
         services.lock().call(request.map(Body::new))
     });
     let mut connection = EscapeTargets::new(connection, audience.escapes_targets);
-    // Detect HTTP/1 here. hyper's own detection makes a short first read, after which it doubles the connection's buffer.
+    // Detect HTTP/1 here. hyper's own detection makes a short first read, after which it doubles the
+    // connection's buffer.
     let Some(is_http1) = stop.run_until_cancelled(connection.is_http1()).await else { return };
     let builder = if is_http1 { connection_builder().http1_only() } else { connection_builder() };
     let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), service));
@@ -79,8 +84,9 @@ fn connection_builder() -> Builder<TokioExecutor> {
         .keep_alive_timeout(KEEP_ALIVE)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        // A client may cancel all calls that it sent while this node was stalled. By default, the 21st such reset closes the
-        // connection (CVE-2023-44487), and the connection's waiting requests would lose their positions in the queue.
+        // A client may cancel all calls that it sent while this node was stalled. By default, the 21st such
+        // reset closes the connection (CVE-2023-44487), and the connection's waiting requests would lose
+        // their positions in the queue.
         .max_pending_accept_reset_streams(STREAMS_PER_CONNECTION_MAX as usize)
         .max_local_error_reset_streams(None)
         .max_header_list_size(HEADER_BYTES_MAX);

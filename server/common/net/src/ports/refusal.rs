@@ -1,4 +1,5 @@
-//! Helpful errors for clients that use the wrong port, or omit TLS. The node's three adjacent ports are easy to mix up.
+//! Helpful errors for clients that use the wrong port, or omit TLS. The node's three adjacent ports are easy
+//! to mix up.
 
 use std::{
     convert::Infallible,
@@ -18,7 +19,8 @@ use crate::{
     grpc::{code_name, is_grpc},
 };
 
-/// Builds the error for an API request to a port other than the client port. `purpose` says what this port is for.
+/// Builds the error for an API request to a port other than the client port. `purpose` says what this port is
+/// for.
 pub fn misdirected<B>(purpose: &str, request: &Request<B>) -> axum::response::Response {
     let problem = format!("{purpose}; clients are served at the port of listen.client, 7600 by default");
     error_response(request, StatusCode::NOT_FOUND, Code::Unimplemented, problem)
@@ -39,8 +41,8 @@ fn error_response<B>(
     (http_status, [(CONTENT_TYPE, "application/json")], error.to_string()).into_response()
 }
 
-/// Responds with an error to plain-text requests on a TLS-only port. Closing the connection would not explain the problem, and
-/// gRPC libraries would retry until the call's deadline.
+/// Responds with an error to plain-text requests on a TLS-only port. Closing the connection would not explain
+/// the problem, and gRPC libraries would retry until the call's deadline.
 #[derive(Clone)]
 pub struct RequireTls<S>(pub S);
 

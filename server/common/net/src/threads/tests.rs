@@ -46,7 +46,8 @@ async fn a_burst_of_new_connections_does_not_starve_other_tasks() {
         rounds
     });
 
-    // A round starts 61 / 15 = 4 connections, so the other task should run about 250 times. Require half of that.
+    // A round starts 61 / 15 = 4 connections, so the other task should run about 250 times. Require half of
+    // that.
     let starts_per_round = (TASKS_PER_ROUND_DEFAULT / TASKS_PER_START) as usize;
     let expected_rounds = 1_000 / starts_per_round;
     assert!(other_task.await.unwrap() >= expected_rounds / 2);

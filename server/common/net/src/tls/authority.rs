@@ -134,8 +134,9 @@ fn params_of_authority(name: &str) -> CertificateParams {
 fn name_constraints(hosts: &[&str]) -> NameConstraints {
     let mut permitted_subtrees = Vec::new();
     for host in hosts {
-        // Permit IPv4 addresses as domains too, because OpenSSL checks a common name against the permitted domains even if it
-        // is an address. An IPv6 address is not a valid domain, so use the reserved name `invalid` in its place.
+        // Permit IPv4 addresses as domains too, because OpenSSL checks a common name against the permitted
+        // domains even if it is an address. An IPv6 address is not a valid domain, so use the reserved name
+        // `invalid` in its place.
         let is_ipv6 = host.contains(':');
         let domain = if is_ipv6 { "invalid" } else { host };
         permitted_subtrees.push(GeneralSubtree::DnsName(domain.to_owned()));
@@ -146,7 +147,8 @@ fn name_constraints(hosts: &[&str]) -> NameConstraints {
         permitted_subtrees.push(subnet(*address, all_bits));
     }
 
-    // If no IP address is permitted, exclude all addresses. X.509 would otherwise leave IP addresses unrestricted.
+    // If no IP address is permitted, exclude all addresses. X.509 would otherwise leave IP addresses
+    // unrestricted.
     let mut excluded_subtrees = Vec::new();
     if addresses.is_empty() {
         excluded_subtrees.push(subnet(Ipv4Addr::UNSPECIFIED.into(), 0));

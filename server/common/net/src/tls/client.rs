@@ -10,7 +10,8 @@ use tollgate_definitions::text::to_utf8;
 
 use super::material::{TlsError, provider, roots};
 
-/// Creates a connector that trusts the CA certificates in a PEM file, or the system's CA certificates if no file is given.
+/// Creates a connector that trusts the CA certificates in a PEM file, or the system's CA certificates if no
+/// file is given.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! Reloads a port's TLS files while the port is served. The files are read every few seconds. Changes apply to new connections,
-//! and invalid changes are ignored.
+//! Reloads a port's TLS files while the port is served. The files are read every few seconds. Changes apply
+//! to new connections, and invalid changes are ignored.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,8 @@ use super::{
 };
 use crate::port_labels::PortLabels;
 
-/// How often the files are read. They are small, and comparing their contents is more reliable than comparing modification times.
+/// How often the files are read. They are small, and comparing their contents is more reliable than comparing
+/// modification times.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
 /// The node logs a warning once a day for a certificate that expires sooner than this.
@@ -49,7 +50,8 @@ pub struct TlsMetrics {
     pub handshakes_failed: Family<PortLabels, Counter>,
 }
 
-/// A port's reloadable TLS configuration. Each new connection uses the configuration that is current when it starts.
+/// A port's reloadable TLS configuration. Each new connection uses the configuration that is current when it
+/// starts.
 pub struct LiveTls {
     port: &'static str,
     settings: PortTls,
@@ -87,8 +89,8 @@ impl LiveTls {
         self.settings.plaintext
     }
 
-    /// Returns the TLS configuration for connecting to the node with this certificate name. It presents this node's own
-    /// certificate.
+    /// Returns the TLS configuration for connecting to the node with this certificate name. It presents this
+    /// node's own certificate.
     pub fn client_config(&self, name: &str) -> ClientTlsConfig {
         let Files { certificate, key, authorities } = &self.current().files;
         ClientTlsConfig::new()
@@ -102,7 +104,8 @@ impl LiveTls {
         self.metrics.handshakes_failed.get_or_create(&PortLabels { port: self.port }).inc();
     }
 
-    /// Periodically reloads the files if they have changed, and checks the certificate's expiry. Never returns.
+    /// Periodically reloads the files if they have changed, and checks the certificate's expiry. Never
+    /// returns.
     async fn reload_periodically(self: Arc<Self>) {
         let mut last_error = None;
         let mut warned_at = None;
@@ -149,7 +152,8 @@ impl LiveTls {
         Ok(Some(material))
     }
 
-    /// Updates the expiry metric. Warns at most once a day if the certificate expires soon, and records the time in `warned_at`.
+    /// Updates the expiry metric. Warns at most once a day if the certificate expires soon, and records the
+    /// time in `warned_at`.
     fn check_expiry(&self, now: WallTime, warned_at: &mut Option<WallTime>) {
         let ends_at = self.current().ends_at;
         let gauge = self.metrics.certificate_ends.get_or_create(&PortLabels { port: self.port }).clone();

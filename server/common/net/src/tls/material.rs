@@ -124,8 +124,8 @@ fn server_config(
     })?;
     server.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
     if asks_for_client_certificates {
-        // Disable session resumption. A resumed session skips verification, although the client's certificate may have
-        // expired.
+        // Disable session resumption. A resumed session skips verification, although the client's certificate
+        // may have expired.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
     }
@@ -141,8 +141,8 @@ fn parse_certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'sta
     }
 }
 
-/// Checks that the certificate has this node's DNS name, or the wildcard name that fits every node of the cluster. Other nodes
-/// would refuse any other certificate.
+/// Checks that the certificate has this node's DNS name, or the wildcard name that fits every node of the
+/// cluster. Other nodes would refuse any other certificate.
 fn check_name(
     file: &Path,
     certificate: &CertificateDer<'_>,

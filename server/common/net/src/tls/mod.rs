@@ -3,8 +3,8 @@
 //! * [`settings`]: a port's TLS settings.
 //! * [`material`]: loads and validates a port's certificate, key and CA certificates.
 //! * [`live`]: reloads the files when they change, without affecting open connections.
-//! * [`stream`]: a connection with optional TLS. The handshake runs as part of the first read, so it cannot delay the port or
-//!   other connections, and the deadline for the client's first bytes covers it.
+//! * [`stream`]: a connection with optional TLS. The handshake runs as part of the first read, so it cannot
+//!   delay the port or other connections, and the deadline for the client's first bytes covers it.
 //! * [`authority`]: issues certificates for small clusters.
 //! * [`client`]: TLS for connections to external servers.
 //! * [`peer`]: maps certificates to nodes. The peer port accepts only node certificates.

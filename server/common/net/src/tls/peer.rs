@@ -1,10 +1,11 @@
 //! Binds certificates to node ids.
 //!
-//! The certificate of node 2 in the cluster `prod` has the DNS name `node-2.prod.tollgate`. The name does not need to
-//! resolve: it identifies the node wherever it runs. Client certificates have no such name, so one authority can sign both kinds.
+//! The certificate of node 2 in the cluster `prod` has the DNS name `node-2.prod.tollgate`. The name does not
+//! need to resolve: it identifies the node wherever it runs. Client certificates have no such name, so one
+//! authority can sign both kinds.
 //!
-//! A node that gets its id from the cluster cannot know the id in advance. Its certificate has the name `*.prod.tollgate`,
-//! which matches every id.
+//! A node that gets its id from the cluster cannot know the id in advance. Its certificate has the name
+//! `*.prod.tollgate`, which matches every id.
 
 use std::{io, iter, sync::Arc};
 
@@ -41,7 +42,8 @@ pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 /// Whether a handshake failed because the other side answered in plain text.
 pub fn speaks_no_tls(error: &(dyn std::error::Error + 'static)) -> bool {
     let causes = iter::successors(Some(error), |cause| cause.source());
-    // A rustls error arrives wrapped in an `io::Error`. Plain text fails as a TLS record with an invalid content type.
+    // A rustls error arrives wrapped in an `io::Error`. Plain text fails as a TLS record with an invalid
+    // content type.
     let mut tls_errors =
         causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<Error>());
     tls_errors.any(|error| *error == Error::InvalidMessage(InvalidMessage::InvalidContentType))
@@ -58,7 +60,8 @@ fn is_node(name: &str, cluster: &str) -> bool {
     id.parse::<NodeId>().is_ok_and(|id| name_of(cluster, id) == name)
 }
 
-/// A verifier that accepts only certificates of this cluster's nodes, even if the same authority signed other certificates.
+/// A verifier that accepts only certificates of this cluster's nodes, even if the same authority signed other
+/// certificates.
 #[derive(Debug)]
 pub struct NodeCertificateVerifier {
     inner: Arc<dyn ClientCertVerifier>,

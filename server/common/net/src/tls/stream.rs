@@ -1,7 +1,7 @@
 //! A connection that may be encrypted.
 //!
-//! On a TLS port, the first read or write peeks at the client's first byte, and completes the handshake if that byte starts one.
-//! From then on, reads and writes go straight to the plain or the encrypted stream.
+//! On a TLS port, the first read or write peeks at the client's first byte, and completes the handshake if
+//! that byte starts one. From then on, reads and writes go straight to the plain or the encrypted stream.
 
 use std::{
     io::{self, ErrorKind, IoSlice},
@@ -19,7 +19,8 @@ use tracing::debug;
 
 use super::{live::LiveTls, peer::dns_names};
 
-/// The first byte of every TLS connection: the head of a handshake record (RFC 8446, 5.1). No HTTP request begins with it.
+/// The first byte of every TLS connection: the head of a handshake record (RFC 8446, 5.1). No HTTP request
+/// begins with it.
 const HANDSHAKE: u8 = 0x16;
 
 /// How a client opened its connection to a TLS port.
@@ -57,9 +58,9 @@ impl MaybeTls {
         MaybeTls { state, status: Arc::default() }
     }
 
-    /// Returns a shared cell that says how the client opened the connection: with TLS, with a client certificate, or without the
-    /// required TLS. The cell is set after the first read and any handshake. It stays empty for plain text on a port that allows
-    /// plain text.
+    /// Returns a shared cell that says how the client opened the connection: with TLS, with a client
+    /// certificate, or without the required TLS. The cell is set after the first read and any handshake. It
+    /// stays empty for plain text on a port that allows plain text.
     pub fn shared_status(&self) -> Arc<OnceLock<TlsStatus>> {
         self.status.clone()
     }
@@ -82,7 +83,8 @@ impl MaybeTls {
                         self.state = State::Encrypted(Box::new(stream));
                     }
                     Err(error) => {
-                        // Do not count EOF as a failure: load balancer probes connect and disconnect without a handshake.
+                        // Do not count EOF as a failure: load balancer probes connect and disconnect without
+                        // a handshake.
                         if error.kind() != ErrorKind::UnexpectedEof {
                             tls.count_failure();
                         }

@@ -35,7 +35,8 @@ impl Collector {
             all_headers.extend(parse_headers(&text).map_err(file_error)?);
         }
         let scheme = endpoint.scheme().unwrap_or(&Scheme::HTTP);
-        // Keep idle connections open. With light traffic, a new handshake for each export would cost more than the export.
+        // Keep idle connections open. With light traffic, a new handshake for each export would cost more
+        // than the export.
         let timeouts = Timeouts { idle: None, ..Timeouts::default() };
         let http = HttpClient::direct(scheme, authorities.as_deref(), timeouts)
             .map_err(|error| format!("authorities: {error}"))?;
@@ -50,7 +51,8 @@ impl Collector {
     /// Sends an export request.
     pub async fn send(&self, spans: Bytes) -> Result<(), ExportProblem> {
         let response = match self.http.request(self.build_request(spans.clone())).await {
-            // Retry once, because the collector may just have closed an idle connection. OTLP tolerates duplicate spans.
+            // Retry once, because the collector may just have closed an idle connection. OTLP tolerates
+            // duplicate spans.
             Err(error) if !error.is_connect() => self.http.request(self.build_request(spans)).await,
             response => response,
         };

@@ -36,7 +36,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Exports spans in batches until all senders are dropped. Spans that the collector does not accept are lost.
 ///
-/// `dropped` counts the spans that did not fit into the queue. This function reports that loss and resets the count.
+/// `dropped` counts the spans that did not fit into the queue. This function reports that loss and resets the
+/// count.
 pub async fn export(
     collector: Collector,
     process: Process,
@@ -82,7 +83,8 @@ async fn deliver(collector: &Collector, request: Bytes) -> Result<(), ExportProb
     }
 }
 
-/// Collects spans until the batch is full or `BATCH_DELAY` has passed. It polls, so that senders do not have to wake this thread.
+/// Collects spans until the batch is full or `BATCH_DELAY` has passed. It polls, so that senders do not have
+/// to wake this thread.
 async fn gather(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
     let end = time::Instant::now() + BATCH_DELAY;
     while spans.len() < SPANS_MAX && time::Instant::now() < end && !spans.is_closed() {

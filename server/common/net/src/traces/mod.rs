@@ -1,8 +1,10 @@
-//! OpenTelemetry tracing. It adds the permit request, the wait in the queue and the vendor call to a worker's trace.
+//! OpenTelemetry tracing. It adds the permit request, the wait in the queue and the vendor call to a worker's
+//! trace.
 //!
-//! A request joins a trace through its `traceparent` header ([`context`]). If a collector is configured, the request's spans
-//! are queued for a thread that encodes them ([`otlp`]) and sends them ([`mod@export`]). Log lines have the
-//! trace id even without a collector. A request never waits for the collector: if the queue is full, spans are dropped.
+//! A request joins a trace through its `traceparent` header ([`context`]). If a collector is configured, the
+//! request's spans are queued for a thread that encodes them ([`otlp`]) and sends them ([`mod@export`]). Log
+//! lines have the trace id even without a collector. A request never waits for the collector: if the queue is
+//! full, spans are dropped.
 
 mod answer;
 mod collector;

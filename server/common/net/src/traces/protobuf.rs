@@ -1,5 +1,5 @@
-//! A minimal protobuf writer. A node creates tens of thousands of spans a second, and building generated message structs would
-//! cost a dozen extra allocations for each.
+//! A minimal protobuf writer. A node creates tens of thousands of spans a second, and building generated
+//! message structs would cost a dozen extra allocations for each.
 
 /// Appends protobuf fields to a buffer.
 #[derive(Debug, Default)]

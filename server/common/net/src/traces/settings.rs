@@ -21,7 +21,8 @@ pub struct TracesSettings {
     pub headers: HeaderMap,
     /// A file with more request headers.
     pub headers_file: Option<PathBuf>,
-    /// A PEM file with the CA certificates that verify the collector. If `None`, the system's CA certificates are used.
+    /// A PEM file with the CA certificates that verify the collector. If `None`, the system's CA certificates
+    /// are used.
     pub authorities: Option<PathBuf>,
 }
 
@@ -47,8 +48,8 @@ pub fn endpoint(text: &str) -> Result<Uri, String> {
     builder.path_and_query(format!("{path}{PATH}")).build().map_err(|_| wrong())
 }
 
-/// Parses headers in the format of `OTEL_EXPORTER_OTLP_HEADERS`: percent-encoded `name=value` pairs, separated by commas or
-/// newlines. Errors never include the values, which are secret.
+/// Parses headers in the format of `OTEL_EXPORTER_OTLP_HEADERS`: percent-encoded `name=value` pairs,
+/// separated by commas or newlines. Errors never include the values, which are secret.
 pub fn headers(text: &str) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
     for pair in text.split([',', '\n']).map(str::trim).filter(|pair| !pair.is_empty()) {

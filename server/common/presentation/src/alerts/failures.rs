@@ -1,8 +1,8 @@
-//! Builds the alerts about failed calls from the cluster's tally: `calls_fail` for a resource, and `consumer_fails` for a
-//! consumer that fails while the other calls succeed.
+//! Builds the alerts about failed calls from the cluster's tally: `calls_fail` for a resource, and
+//! `consumer_fails` for a consumer that fails while the other calls succeed.
 //!
-//! An alert is harder to open than to keep open, so that it does not flap. For example, `calls_fail` opens when over 25 % of the
-//! calls fail, and stays open down to 10 %.
+//! An alert is harder to open than to keep open, so that it does not flap. For example, `calls_fail` opens
+//! when over 25 % of the calls fail, and stays open down to 10 %.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ use crate::{
     text::by_cause,
 };
 
-/// The minimum number of failed calls for the alert about one consumer. It exceeds [`CALLS_MIN`], because one of many consumers
-/// is more likely to be unlucky.
+/// The minimum number of failed calls for the alert about one consumer. It exceeds [`CALLS_MIN`], because one
+/// of many consumers is more likely to be unlucky.
 const CONSUMER_CALLS_MIN: u64 = 5;
 
 pub(super) fn failure_alerts(name: &str, health: &ResourceHealth<'_>) -> Vec<Alert> {
@@ -92,8 +92,8 @@ fn resource_alert(
     Some(Alert { is_fading: !opens_alert, consumer: consumer.unwrap_or_default(), ..alert })
 }
 
-/// The consumers for which at least half of the latest calls have failed, with those calls. If that holds only at some of a
-/// consumer's endpoints, the calls to those endpoints.
+/// The consumers for which at least half of the latest calls have failed, with those calls. If that holds
+/// only at some of a consumer's endpoints, the calls to those endpoints.
 fn failing_consumers(calls: &RecentCalls) -> BTreeMap<&Label, CallCounts> {
     let is_failing =
         |counts: &CallCounts| counts.latest.failed >= CONSUMER_CALLS_MIN && half_fail(counts.latest);

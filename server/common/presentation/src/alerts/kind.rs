@@ -1,5 +1,5 @@
-//! The kinds of alerts. Each has a name, a severity, and the number of seconds for which its condition must hold before the alert
-//! is sent. `docs/operating/alerts.md` describes the conditions.
+//! The kinds of alerts. Each has a name, a severity, and the number of seconds for which its condition must
+//! hold before the alert is sent. `docs/operating/alerts.md` describes the conditions.
 
 use std::time::Duration;
 
@@ -78,7 +78,8 @@ pub const ALL: [Kind; 27] = [
 ];
 
 impl Kind {
-    /// Looks up an alert's kind. An unknown kind, which a newer node may report, counts as a warning with a delay of 30 s.
+    /// Looks up an alert's kind. An unknown kind, which a newer node may report, counts as a warning with a
+    /// delay of 30 s.
     pub fn of(alert: &Alert) -> Kind {
         ALL.into_iter().find(|kind| kind.name == alert.kind).unwrap_or(kind("", "warning", 30))
     }
@@ -98,7 +99,8 @@ impl Kind {
         self == CLUSTER_DOWN || self == DISK_FULL
     }
 
-    /// Builds an alert of this kind. `subject` says what the alert is about, such as `node 2`, unless that is the whole resource.
+    /// Builds an alert of this kind. `subject` says what the alert is about, such as `node 2`, unless that is
+    /// the whole resource.
     pub fn alert(
         self,
         resource: Option<&str>,

@@ -5,7 +5,8 @@
 //!                                  sends Firing                    sends Resolved
 //! ```
 //!
-//! An open alert is sent again if it becomes much worse. A *notice*, such as a finished import, is sent without becoming open.
+//! An open alert is sent again if it becomes much worse. A *notice*, such as a finished import, is sent
+//! without becoming open.
 
 use std::time::Duration;
 
@@ -20,24 +21,25 @@ const RESOLVE_AFTER: Duration = Duration::from_secs(120);
 const RESOLVE_RELAPSE_AFTER: Duration = Duration::from_secs(3_600);
 const RELAPSE_WITHIN: Duration = Duration::from_secs(3_600);
 
-/// A pending alert is dropped if its condition disappears for longer than this, or for longer than its kind's delay.
+/// A pending alert is dropped if its condition disappears for longer than this, or for longer than its kind's
+/// delay.
 const GAP_MAX: Duration = Duration::from_secs(60);
 
-/// The minimum interval between repeats of a notice, after the first `UNTHROTTLED_NOTICES_MAX` messages. Without it, a tool that
-/// submits rows one by one would cause an "import finished" message for each row.
+/// The minimum interval between repeats of a notice, after the first `UNTHROTTLED_NOTICES_MAX` messages.
+/// Without it, a tool that submits rows one by one would cause an "import finished" message for each row.
 const NOTICE_REPEAT_INTERVAL: Duration = Duration::from_secs(900);
 const UNTHROTTLED_NOTICES_MAX: u32 = 3;
 
-/// An open alert is sent again after this time if its number of calls has grown. An alert about failed deferred calls can stay
-/// open for weeks, and would otherwise hide new failures.
+/// An open alert is sent again after this time if its number of calls has grown. An alert about failed
+/// deferred calls can stay open for weeks, and would otherwise hide new failures.
 const REMINDER_AFTER: Duration = Duration::from_secs(86_400);
 
-/// An open alert is sent again when its `affected` count (of tenants, keys or calls) reaches this multiple of its *baseline*,
-/// which is the count in its last message.
+/// An open alert is sent again when its `affected` count (of tenants, keys or calls) reaches this multiple of
+/// its *baseline*, which is the count in its last message.
 const GROWTH_FACTOR: u64 = 3;
 
-/// How long `affected` must stay below the baseline before the baseline is lowered. This keeps a fluctuating count from looking
-/// like repeated growth.
+/// How long `affected` must stay below the baseline before the baseline is lowered. This keeps a fluctuating
+/// count from looking like repeated growth.
 const LOWER_BASELINE_AFTER: Duration = Duration::from_secs(900);
 
 /// A notice is remembered for this long, because a proxy that is away does not report its imports.
@@ -73,8 +75,8 @@ pub(super) struct Tracked {
     sent_at: Duration,
     /// How often it was sent as firing.
     sent_times: u32,
-    /// The part of `alert.calls` that has already been announced. `alert.calls` counts failed deferred calls, or the calls of a
-    /// finished import. If it exceeds this number, there is something new to tell.
+    /// The part of `alert.calls` that has already been announced. `alert.calls` counts failed deferred calls,
+    /// or the calls of a finished import. If it exceeds this number, there is something new to tell.
     sent_calls: u64,
     baseline: Baseline,
 }
@@ -130,15 +132,16 @@ impl Tracked {
         self.baseline = Baseline { affected: self.alert.affected, reached_at: now };
     }
 
-    /// Records that the current poll has found this condition: updates the counts from which growth is measured, and makes an
-    /// absent alert pending. It sends nothing; `advance` decides that afterwards.
+    /// Records that the current poll has found this condition: updates the counts from which growth is
+    /// measured, and makes an absent alert pending. It sends nothing; `advance` decides that afterwards.
     pub(super) fn mark_seen(&mut self, alert: Alert, now: Duration) {
         // A fading condition is too weak to open an alert, but keeps an open alert from ending.
         if alert.is_fading && !self.is_open() {
             return;
         }
         self.baseline.update(alert.affected, now);
-        // Lower `sent_calls` when an import's old results expire, so that new calls still show up as an increase.
+        // Lower `sent_calls` when an import's old results expire, so that new calls still show up as an
+        // increase.
         self.sent_calls = self.sent_calls.min(alert.calls);
         if self.should_start_delay(&alert) {
             self.state = State::Pending { since: now };
@@ -150,7 +153,8 @@ impl Tracked {
     /// Whether the newly polled `alert` starts the delay after which it is sent.
     fn should_start_delay(&self, alert: &Alert) -> bool {
         if Kind::of(alert).is_notice() {
-            // The delay starts anew whenever the import grows, so that the notice waits until the import is quiet.
+            // The delay starts anew whenever the import grows, so that the notice waits until the import is
+            // quiet.
             let has_unannounced_calls = alert.calls > self.sent_calls;
             let has_grown_since_last_seen = alert.calls > self.alert.calls;
             has_unannounced_calls && (self.state == State::Absent || has_grown_since_last_seen)
@@ -226,7 +230,8 @@ impl Tracked {
             return None;
         }
 
-        // Send this alert now that the more severe alert that hid it has ended. Otherwise all would seem to be well.
+        // Send this alert now that the more severe alert that hid it has ended. Otherwise all would seem to
+        // be well.
         if !is_sent && !self.alert.is_fading {
             self.state = State::Open { is_sent: true, resolve_after };
             return Some(Status::Firing);
@@ -249,7 +254,8 @@ impl Tracked {
         has_multiplied || is_reminder_due
     }
 
-    /// Whether the entry is still needed. An absent alert is kept to avoid repeating a notice, or to recognize a relapse.
+    /// Whether the entry is still needed. An absent alert is kept to avoid repeating a notice, or to
+    /// recognize a relapse.
     pub(super) fn is_remembered(&self, now: Duration) -> bool {
         let is_recent_notice = Kind::of(&self.alert).is_notice() && now - self.last_seen < NOTICE_RETENTION;
         self.state != State::Absent || is_recent_notice || self.is_within_relapse_period(now)

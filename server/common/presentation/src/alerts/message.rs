@@ -1,4 +1,5 @@
-//! Builds the JSON that is posted to a webhook: `text` for Slack, `alerts` for programs, and the fields of other chats.
+//! Builds the JSON that is posted to a webhook: `text` for Slack, `alerts` for programs, and the fields of
+//! other chats.
 
 use std::time::{Duration, SystemTime};
 
@@ -68,8 +69,8 @@ impl Format {
 pub fn message(events: &[Event], format: Format, now: SystemTime) -> Value {
     let text = format.truncate(text_of_events(events, now));
     let alerts: Vec<_> = events.iter().map(event_json).collect();
-    // Keep the standard fields for Discord and Teams too, because a custom receiver may have a URL that looks like theirs.
-    // Escaping can lengthen the text, so it is truncated again.
+    // Keep the standard fields for Discord and Teams too, because a custom receiver may have a URL that looks
+    // like theirs. Escaping can lengthen the text, so it is truncated again.
     let mut body = json!({"text": format.truncate(escape_for_slack(&text)), "alerts": alerts});
     match format {
         // The standard fields suffice.
@@ -95,7 +96,8 @@ pub fn message(events: &[Event], format: Format, now: SystemTime) -> Value {
 
 /// The text as a card for Microsoft Teams, with one block per line.
 ///
-/// The card and its attachment follow the example in Microsoft's "Create and send messages" (dated 2022-12-09, read 2027-01-01):
+/// The card and its attachment follow the example in Microsoft's "Create and send messages" (dated
+/// 2022-12-09, read 2027-01-01):
 /// <https://learn.microsoft.com/microsoftteams/platform/webhooks-and-connectors/how-to/connectors-using>.
 fn adaptive_card(text: &str) -> Value {
     let lines = text.lines().filter(|line| !line.is_empty());
@@ -138,7 +140,8 @@ fn text_of_event(Event { status, alert, at }: &Event, now: SystemTime) -> String
     let kind = Kind::of(alert);
 
     if *status == Status::Resolved {
-        // Say "Ended" instead of "Resolved" for these two kinds, because they can end without any proof of a recovery.
+        // Say "Ended" instead of "Resolved" for these two kinds, because they can end without any proof of a
+        // recovery.
         if kind == TENANTS_FAIL {
             return format!(
                 "Ended{when}: the failing tenants of {} have recovered, or have stopped calling.",

@@ -1,10 +1,12 @@
-//! Alerts without Prometheus. The conditions and thresholds are those of `deploy/alerts.yml` that a team acts on.
+//! Alerts without Prometheus. The conditions and thresholds are those of `deploy/alerts.yml` that a team acts
+//! on.
 //!
-//! Pure functions turn a cluster's figures into the conditions that hold now. A [`Tracker`] turns successive sets of conditions
-//! into events, and [`message`] turns events into the body of a webhook.
+//! Pure functions turn a cluster's figures into the conditions that hold now. A [`Tracker`] turns successive
+//! sets of conditions into events, and [`message`] turns events into the body of a webhook.
 //!
-//! **Invariant:** an alert never quotes a vendor, and never names a tenant or the party on whose behalf a call is made. Its texts
-//! are fixed sentences, figures, and the names that operators and workers have chosen.
+//! **Invariant:** an alert never quotes a vendor, and never names a tenant or the party on whose behalf a
+//! call is made. Its texts are fixed sentences, figures, and the names that operators and workers have
+//! chosen.
 
 mod cluster;
 mod deferred;
@@ -47,8 +49,9 @@ pub fn sort(alerts: &mut [Alert]) {
     });
 }
 
-/// Selects the alerts to display: the most severe alert for each resource and subject (such as `node 2`). Skips one-time notices,
-/// and fading alerts, which are below their threshold but have not clearly recovered. `alerts` must be sorted.
+/// Selects the alerts to display: the most severe alert for each resource and subject (such as `node 2`).
+/// Skips one-time notices, and fading alerts, which are below their threshold but have not clearly recovered.
+/// `alerts` must be sorted.
 pub fn open(alerts: &[Alert]) -> impl Iterator<Item = &Alert> {
     let mut seen = BTreeSet::new();
     alerts.iter().filter(move |alert| {

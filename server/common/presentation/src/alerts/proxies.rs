@@ -1,7 +1,8 @@
-//! Builds alerts from the proxies' reports: lost proxies, rejected configurations, full stores and failing callbacks.
+//! Builds alerts from the proxies' reports: lost proxies, rejected configurations, full stores and failing
+//! callbacks.
 //!
-//! A proxy sends one report for each upstream (vendor API), and proxies can share a store of deferred calls. Several reports can
-//! therefore describe the same problem, which gets only one alert.
+//! A proxy sends one report for each upstream (vendor API), and proxies can share a store of deferred calls.
+//! Several reports can therefore describe the same problem, which gets only one alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +20,13 @@ use crate::{
     reason::{Impact, Reason},
 };
 
-/// The alert opens at 99 %, because a store refuses calls just before it is completely full. It ends only below 90 %.
+/// The alert opens at 99 %, because a store refuses calls just before it is completely full. It ends only
+/// below 90 %.
 const STORE_FULL_PERCENT: u32 = 99;
 const STORE_HAS_ROOM_PERCENT: u32 = 90;
 
-/// The alerts for proxies, backlogs and imports. `stopped` has the last reports of stopped proxies that have no successor.
+/// The alerts for proxies, backlogs and imports. `stopped` has the last reports of stopped proxies that have
+/// no successor.
 pub fn proxy_alerts(proxies: &[ProxyOverview], stopped: &[ProxyOverview]) -> Vec<Alert> {
     let all_reports = [proxies, stopped].concat();
     let mut alerts = per_proxy_alerts(&all_reports, &served_resources(proxies));
@@ -88,8 +91,8 @@ fn upstreams(proxies: &[ProxyOverview]) -> impl Iterator<Item = (&str, &ProxyUps
     proxies.iter().filter_map(|proxy| Some((proxy.address.as_str(), proxy.upstream.as_ref()?)))
 }
 
-/// The alert for a problem of the proxy itself. A lost proxy needs no alert if its resource is in `served`, the resources that
-/// still have a running proxy.
+/// The alert for a problem of the proxy itself. A lost proxy needs no alert if its resource is in `served`,
+/// the resources that still have a running proxy.
 fn unhealthy_proxy_alert(address: &str, upstream: &ProxyUpstream, served: &BTreeSet<&str>) -> Option<Alert> {
     let reason = cause(upstream)?;
     let (kind, state) = match reason.impact()? {

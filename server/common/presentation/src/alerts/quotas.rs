@@ -14,8 +14,8 @@ use crate::text::{argument, duration::human, thousands};
 const HOUR: Duration = Duration::from_secs(3_600);
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
-/// A forecast compares the call rate over this period with the rate over the last hour, and uses the lower rate. That way, a
-/// burst that has already ended raises no alert.
+/// A forecast compares the call rate over this period with the rate over the last hour, and uses the lower
+/// rate. That way, a burst that has already ended raises no alert.
 const RECENT: Duration = Duration::from_secs(600);
 
 /// An alert ends only this many percent below its threshold, because a sliding window hovers there.
@@ -34,7 +34,8 @@ struct Level {
 
 const SLOW_DOWN: &str = "Slow down the work that can wait, or give it a budget.";
 
-/// Each level is checked independently. The threshold of `QUOTA_WILL_NOT_LAST` applies to the forecast, not to the current use.
+/// Each level is checked independently. The threshold of `QUOTA_WILL_NOT_LAST` applies to the forecast, not
+/// to the current use.
 const LEVELS: [Level; 4] = [
     Level {
         kind: QUOTA_USED_UP,
@@ -88,23 +89,27 @@ impl Quota {
         self.used as f64 * 100.0 / self.amount.max(1) as f64
     }
 
-    /// The time span that `used` covers: the elapsed part of a fixed window, or the whole period of any other limit.
+    /// The time span that `used` covers: the elapsed part of a fixed window, or the whole period of any other
+    /// limit.
     pub fn counted(&self) -> Duration {
         self.period.saturating_sub(self.resets_in.unwrap_or_default())
     }
 
-    /// Forecasts the percentage in use at the next reset, or one period from now if the limit has no reset. The history counts
-    /// calls instead of the limit's units, so the forecast assumes that future calls cost as much as past calls did on average.
+    /// Forecasts the percentage in use at the next reset, or one period from now if the limit has no reset.
+    /// The history counts calls instead of the limit's units, so the forecast assumes that future calls cost
+    /// as much as past calls did on average.
     fn forecast_percent(&self, resource: &str, traffic: &Traffic) -> f64 {
         let past_calls = self.past_calls(resource, traffic);
         let coming_calls = self.coming_calls(resource, traffic);
 
-        // A fixed window keeps its current use until the reset. Any other limit has released it after one period.
+        // A fixed window keeps its current use until the reset. Any other limit has released it after one
+        // period.
         let kept_share = if self.resets_in.is_some() { 1.0 } else { 0.0 };
         // Tollgate's calls predict nothing about the use by others.
         let own_share = self.used.saturating_sub(self.used_by_others) as f64 / self.used.max(1) as f64;
         let added_share = own_share * coming_calls / past_calls.max(1.0);
-        // If 1,000 calls have used 40 % of a fixed window and 2,000 more are coming, this is 40 % × (1 + 2) = 120 %.
+        // If 1,000 calls have used 40 % of a fixed window and 2,000 more are coming, this is 40 % × (1 + 2) =
+        // 120 %.
         self.percent() * (kept_share + added_share)
     }
 
@@ -134,7 +139,8 @@ impl Quota {
         u128::from(amount.min(self.used)) * 100 / u128::from(self.used.max(1))
     }
 
-    /// The heaviest consumer and its percentage of the use, unless that is small or other programs have used more.
+    /// The heaviest consumer and its percentage of the use, unless that is small or other programs have used
+    /// more.
     fn dominant_consumer(&self) -> Option<(&str, u128)> {
         let (name, amount) = self.heaviest.as_ref()?;
         let percent = self.percent_of_use(*amount);
@@ -175,8 +181,8 @@ pub fn quota_alerts(resource: &str, quotas: &[&Quota], traffic: &Traffic) -> Vec
     by_counter.into_values().flat_map(|instances| counter_alerts(resource, &instances, traffic)).collect()
 }
 
-/// Builds an alert for each level that a quota has reached or is close to. For a template, `instances` has each tenant's quota,
-/// and the fullest decides. An alert just below its threshold is fading.
+/// Builds an alert for each level that a quota has reached or is close to. For a template, `instances` has
+/// each tenant's quota, and the fullest decides. An alert just below its threshold is fading.
 fn counter_alerts(resource: &str, instances: &[&Quota], traffic: &Traffic) -> Vec<Alert> {
     let Some(quota) = instances.iter().max_by(|one, other| one.percent().total_cmp(&other.percent())) else {
         return Vec::new();
@@ -208,7 +214,8 @@ fn counter_alerts(resource: &str, instances: &[&Quota], traffic: &Traffic) -> Ve
     alerts
 }
 
-/// The figures and the advice of an alert. `tenants` is the number of instances that have reached its threshold.
+/// The figures and the advice of an alert. `tenants` is the number of instances that have reached its
+/// threshold.
 fn alert_detail(resource: &str, quota: &Quota, tenants: u64, advice: &str) -> String {
     let mut detail = String::new();
     if tenants > 1 {

@@ -1,4 +1,5 @@
-//! The facts about one resource from which its alerts are built. A node collects them from its limiter and the proxies' reports.
+//! The facts about one resource from which its alerts are built. A node collects them from its limiter and
+//! the proxies' reports.
 
 use tollgate_model::RecentCalls;
 use tollgate_proto::v1::{ProxyOverview, ProxyUpstream};
@@ -12,7 +13,8 @@ pub(super) const CALLS_MIN: u64 = 3;
 /// What is wrong with a resource or a template.
 #[derive(Default)]
 pub struct ResourceHealth<'a> {
-    /// Nothing is granted. A used-up quota does not count, and neither does a full limit that denies no direct call.
+    /// Nothing is granted. A used-up quota does not count, and neither does a full limit that denies no
+    /// direct call.
     pub is_stopped: bool,
     /// A quota is used up.
     pub is_out_of_quota: bool,
@@ -87,8 +89,8 @@ impl ResourceHealth<'_> {
     }
 
     fn has_limit_recovered(&self) -> bool {
-        // Even a limit with room refuses a call that costs more than is left. `awaits_success` means that the proxy's last calls
-        // have failed.
+        // Even a limit with room refuses a call that costs more than is left. `awaits_success` means that the
+        // proxy's last calls have failed.
         let calls_still_fail =
             self.proxy_reports().any(|upstream| upstream.calls > 0 && upstream.awaits_success);
         self.has_room && !calls_still_fail

@@ -1,7 +1,8 @@
-//! Collects the alerts of one resource. Builds the alerts for a resource that grants no permits, and for a vendor that refuses
-//! calls or rejects API keys.
+//! Collects the alerts of one resource. Builds the alerts for a resource that grants no permits, and for a
+//! vendor that refuses calls or rejects API keys.
 //!
-//! An alert that is marked as *fading* stays open if it is already open, but does not newly open. This prevents flapping.
+//! An alert that is marked as *fading* stays open if it is already open, but does not newly open. This
+//! prevents flapping.
 
 use tollgate_proto::v1::Alert;
 
@@ -29,8 +30,9 @@ pub fn resource_alerts(name: &str, health: &ResourceHealth<'_>, traffic: &Traffi
     alerts
 }
 
-/// The alert for API keys that the vendor rejects. Only the most severe alert of a subject is sent, so this alert has the
-/// separate subject `keys`. Otherwise it could hide an outage during the days for which it stays open.
+/// The alert for API keys that the vendor rejects. Only the most severe alert of a subject is sent, so this
+/// alert has the separate subject `keys`. Otherwise it could hide an outage during the days for which it
+/// stays open.
 fn rejected_keys_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
     if health.rejected_keys == 0 {
         return None;
@@ -55,7 +57,8 @@ fn stopped_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
             detail.to_owned(),
         ));
     }
-    // Do not alert while calls still get through. A full sliding window grants a new call whenever an old call leaves it.
+    // Do not alert while calls still get through. A full sliding window grants a new call whenever an old
+    // call leaves it.
     let still_grants = !health.is_paused && health.calls.total.half_minute.calls > 0;
     // `failure_alerts` reports an open circuit.
     if !health.is_stopped || health.is_circuit_open || still_grants {
@@ -90,7 +93,8 @@ fn refusal_alerts(name: &str, traffic: &Traffic) -> Vec<Alert> {
     let refused = span.sum(|history| &history.throttled);
     let calls = span.calls();
     let percent = refused as f64 * 100.0 / calls.max(refused).max(1) as f64;
-    // Require a refusal in the last minute. Otherwise one burst would count for five minutes, long enough to fire the alert.
+    // Require a refusal in the last minute. Otherwise one burst would count for five minutes, long enough to
+    // fire the alert.
     let is_ongoing = traffic.last(ONE_MINUTE, name).sum(|history| &history.throttled) > 0;
 
     let mut alerts = Vec::new();

@@ -22,12 +22,13 @@ pub(super) fn stopped_tenants_alert(name: &str, stopped: u64) -> Option<Alert> {
     Some(Alert { affected: stopped, ..TENANTS_STOPPED.alert(Some(name), Some("tenants"), summary, detail) })
 }
 
-/// The alert for the failing tenants of a template. If no tenant fails now but the last calls have failed, it is fading: it
-/// stays open, but does not newly open.
+/// The alert for the failing tenants of a template. If no tenant fails now but the last calls have failed, it
+/// is fading: it stays open, but does not newly open.
 pub(super) fn failing_tenants_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
     // Use the largest report instead of the sum, because proxies that share a store report the same tenants.
     let report = health.proxy_reports().max_by_key(|upstream| upstream.failing_tenant_count);
-    // Take the maximum, because the counts overlap: a tenant without an OAuth token often has rejected calls too.
+    // Take the maximum, because the counts overlap: a tenant without an OAuth token often has rejected calls
+    // too.
     let failing = health.tenants.failing.max(report.map_or(0, |report| report.failing_tenant_count));
     let is_template = name.ends_with('*');
     let keeps_alert_open = failing > 0 || (is_template && health.calls.total.awaits_success());
@@ -61,7 +62,8 @@ fn failing_tenants_by_cause(tenants: Tenants, report: Option<&ProxyUpstream>) ->
     let Tenants { failing, with_open_circuit, .. } = tenants;
     let mut by_cause = BTreeMap::new();
     if let Some(report) = report {
-        // Every tenant in the report lacks an access token. That is the reason given for those without a more exact one.
+        // Every tenant in the report lacks an access token. That is the reason given for those without a more
+        // exact one.
         let mut unexplained = report.failing_tenant_count;
         for (code, tenants) in &report.failing_tenants_by_cause {
             if let Some(reason) = Reason::from_code(code).filter(|reason| *reason != Reason::NoAccessToken) {

@@ -67,8 +67,8 @@ fn alerts_at_quota_usage(used: u64) -> Vec<Alert> {
     quota_alerts("crm", &[&daily_quota(used, None)], &Traffic::default())
 }
 
-/// An hour and a day of history, with these calls in each step of 30 s, counted back from now. The vendor has refused
-/// `throttled` calls in each step of each history.
+/// An hour and a day of history, with these calls in each step of 30 s, counted back from now. The vendor has
+/// refused `throttled` calls in each step of each history.
 fn traffic(calls: impl Fn(usize) -> u64, throttled: u64) -> Traffic {
     // `width` is the length of a step, in units of 30 s.
     let period = |steps: usize, width: usize| {
@@ -147,7 +147,8 @@ fn a_flapping_condition_does_not_fire_a_new_alert_each_time_it_recurs() {
     assert_eq!(events_when_flapping_every(1), ["Firing stopped"]);
     assert_eq!(events_when_flapping_every(20), ["Firing stopped"]);
 
-    // A gap of 10 minutes resolves the alert once. After the alert has fired again, only a gap of an hour resolves it.
+    // A gap of 10 minutes resolves the alert once. After the alert has fired again, only a gap of an hour
+    // resolves it.
     assert_eq!(events_when_flapping_every(120), ["Firing stopped", "Resolved stopped", "Firing stopped"]);
 
     // A condition that lasts for only two polls never fires.

@@ -1,7 +1,9 @@
-//! Turns successive polls of a cluster's alert conditions into the events to send. Each alert has its own `Tracked` state.
+//! Turns successive polls of a cluster's alert conditions into the events to send. Each alert has its own
+//! `Tracked` state.
 //!
-//! Among the alerts with the same resource and subject, the most severe hides the others. For example, a quota that jumps to
-//! 95 % raises both `quota_70` and `quota_90` for the subject `limit daily`, but only `quota_90` is sent.
+//! Among the alerts with the same resource and subject, the most severe hides the others. For example, a
+//! quota that jumps to 95 % raises both `quota_70` and `quota_90` for the subject `limit daily`, but only
+//! `quota_90` is sent.
 
 use std::{
     cmp::Reverse,
@@ -55,7 +57,8 @@ pub struct Tracker {
 type ByKind = BTreeMap<(Reverse<Option<usize>>, String), Tracked>;
 
 impl Tracker {
-    /// A tracker for a receiver at which an earlier sender may have left alerts open. It closes them with one notice.
+    /// A tracker for a receiver at which an earlier sender may have left alerts open. It closes them with one
+    /// notice.
     pub fn after_restart() -> Tracker {
         Tracker { owes_restart_notice: true, ..Tracker::default() }
     }
@@ -103,8 +106,8 @@ impl Tracker {
     /// Records that the condition of `alert` holds, and starts tracking the alert if it is new.
     fn record_condition(&mut self, alert: Alert, now: Duration) {
         let kinds = self.subjects.entry((alert.resource.clone(), alert.subject.clone())).or_default();
-        // Treat imports that finished before the first complete poll as already announced, so that a restart does not
-        // announce them again.
+        // Treat imports that finished before the first complete poll as already announced, so that a restart
+        // does not announce them again.
         let sent_calls = if self.first_complete_poll_at.is_some() { 0 } else { alert.calls };
         let key = (Reverse(Kind::of(&alert).rank()), alert.kind.clone());
         let tracked = kinds.entry(key).or_insert_with(|| Tracked::new(alert.clone(), sent_calls, now));
@@ -112,7 +115,8 @@ impl Tracker {
     }
 }
 
-/// Advances the alerts of one subject, and returns the events to send. The most severe alert hides the others.
+/// Advances the alerts of one subject, and returns the events to send. The most severe alert hides the
+/// others.
 fn advance_subject(kinds: &mut ByKind, can_resolve: bool, now: Duration, at: SystemTime) -> Vec<Event> {
     let mut events = Vec::new();
     let mut is_hidden = false;

@@ -1,5 +1,5 @@
-//! Sums a resource's recent calls and refusals for the alert rules. A history is a series of counts per time interval, or *step*.
-//! Histories of longer periods have longer steps.
+//! Sums a resource's recent calls and refusals for the alert rules. A history is a series of counts per time
+//! interval, or *step*. Histories of longer periods have longer steps.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub(super) struct Span<'a> {
 impl Traffic {
     /// The steps that cover the last `time`, from the finest history that is long enough.
     pub(super) fn last(&self, time: Duration, resource: &str) -> Span<'_> {
-        // The `+ 1` offsets the step that `steps_covering` adds, so that an hour's history is long enough for an hour.
+        // The `+ 1` offsets the step that `steps_covering` adds, so that an hour's history is long enough for
+        // an hour.
         let finest =
             self.0.iter().find(|response| steps_covering(time, response) <= u64::from(response.steps) + 1);
         let Some(response) = finest.or(self.0.last()) else { return Span { history: None, steps: 0 } };
@@ -33,9 +34,9 @@ impl Traffic {
         }
     }
 
-    /// Whether the vendor has refused the resource's last calls, however long ago they were. In the hourly history, it must have
-    /// refused all calls of the last active step. In longer histories one refusal is enough, because a long step also includes
-    /// earlier calls.
+    /// Whether the vendor has refused the resource's last calls, however long ago they were. In the hourly
+    /// history, it must have refused all calls of the last active step. In longer histories one refusal is
+    /// enough, because a long step also includes earlier calls.
     pub(super) fn ends_in_refusals(&self, resource: &str) -> bool {
         for (index, response) in self.0.iter().enumerate() {
             let Some(history) = response.resources.iter().find(|history| history.name == resource) else {

@@ -8,8 +8,8 @@ use crate::health::{clock_offset_seconds, health, role, warnings};
 
 /// The cluster as a node sees it.
 ///
-/// `founding` is a random id that tells this cluster from others of the same name. `rules` is the version of the rules by which
-/// the cluster applies commands.
+/// `founding` is a random id that tells this cluster from others of the same name. `rules` is the version of
+/// the rules by which the cluster applies commands.
 pub fn cluster(view: &GetClusterResponse) -> Value {
     json!({
         "cluster": view.cluster,

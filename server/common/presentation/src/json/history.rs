@@ -8,7 +8,8 @@ use tollgate_proto::v1::{GetHistoryResponse, ResourceHistory};
 
 use crate::text::non_empty;
 
-/// The history of a period, as series with one value per step of time. `others` sums the resources that are not listed.
+/// The history of a period, as series with one value per step of time. `others` sums the resources that are
+/// not listed.
 pub fn history(history: &GetHistoryResponse) -> Value {
     json!({
         "begins_at": begins_at(history),

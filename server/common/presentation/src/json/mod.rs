@@ -1,5 +1,5 @@
-//! The API's responses as JSON. The command line and the `/v1` routes share this format. Field names are those of the API, and
-//! durations are in seconds.
+//! The API's responses as JSON. The command line and the `/v1` routes share this format. Field names are
+//! those of the API, and durations are in seconds.
 
 mod alerts;
 mod audit;

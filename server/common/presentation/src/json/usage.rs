@@ -4,8 +4,8 @@ use serde_json::Value;
 use tollgate_definitions::{json, reflect::STATUS_FIELDS};
 use tollgate_proto::v1::{GetResourceUsageResponse, Resource};
 
-/// What is used and left of each limit, who holds each slot, and how the resource is shared. Includes the name and the status of
-/// the resource, but not its definition.
+/// What is used and left of each limit, who holds each slot, and how the resource is shared. Includes the
+/// name and the status of the resource, but not its definition.
 pub fn usage(name: &str, usage: &GetResourceUsageResponse) -> Value {
     let mut value = json::write(usage);
     // Remove the nested resource, and move only its status fields to the top level.

@@ -1,4 +1,5 @@
-//! The overview that the dashboard and `tollgate top` show: one row for each resource, their order, and their totals.
+//! The overview that the dashboard and `tollgate top` show: one row for each resource, their order, and their
+//! totals.
 
 mod proxy;
 mod row;
@@ -15,7 +16,8 @@ pub use self::{
 };
 use crate::text::duration::from_wire;
 
-/// The facts by which resources are sorted, filtered and counted. The default is that of a resource that needs no attention.
+/// The facts by which resources are sorted, filtered and counted. The default is that of a resource that
+/// needs no attention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Nothing is granted.

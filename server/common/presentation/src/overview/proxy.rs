@@ -21,8 +21,8 @@ pub const STRANDED: &str = Reason::Stranded.code();
 /// The problem of a template some of whose tenants get no OAuth access token.
 pub const TENANTS_FAIL: &str = Reason::TenantsFail.code();
 
-/// Yields `(proxy address, resource, calls)` for each upstream with deferred calls that wait, have failed or have an unknown
-/// outcome. Proxies that share a store count once.
+/// Yields `(proxy address, resource, calls)` for each upstream with deferred calls that wait, have failed or
+/// have an unknown outcome. Proxies that share a store count once.
 pub fn backlogs(proxies: &[ProxyOverview]) -> impl Iterator<Item = (&str, &str, &DeferredCalls)> {
     let mut seen = BTreeSet::new();
     proxies.iter().filter_map(move |proxy| {
@@ -106,7 +106,8 @@ impl From<&ProxyOverview> for ProxyRow {
     }
 }
 
-/// Names the upstream's worst trouble: a failed health check (`problem`), else failing tenants, else any reported `cause`.
+/// Names the upstream's worst trouble: a failed health check (`problem`), else failing tenants, else any
+/// reported `cause`.
 fn health_in_words(upstream: &ProxyUpstream) -> String {
     if !upstream.problem.is_empty() {
         return code_in_words(&upstream.problem);

@@ -1,9 +1,10 @@
 //! Counts each waiting call once.
 //!
-//! A call can wait in the Raft leader's queue, in a proxy while its caller waits (a *direct* call), or in a proxy's store to be
-//! sent later (a *deferred* call). The counts overlap, because a proxy also queues permit requests for its direct calls and its
-//! next few deferred calls. The overlap is unknown, so the larger count is used: 11 queued and 1,200 deferred calls count as
-//! 1,200. This undercounts if some of the queued requests come from other clients.
+//! A call can wait in the Raft leader's queue, in a proxy while its caller waits (a *direct* call), or in a
+//! proxy's store to be sent later (a *deferred* call). The counts overlap, because a proxy also queues permit
+//! requests for its direct calls and its next few deferred calls. The overlap is unknown, so the larger count
+//! is used: 11 queued and 1,200 deferred calls count as 1,200. This undercounts if some of the queued
+//! requests come from other clients.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -65,8 +66,8 @@ impl From<&GetOverviewResponse> for Waiting {
             let proxied = proxied_by_place.remove(&Place::Row(index));
             let calls = proxied.unwrap_or_default().with_queue(row.waiting, row.oldest_wait);
             rows.push(calls);
-            // Proxies may report an instance's calls under its template. The instance's queue overlaps with those calls, so it
-            // is left for after the loop, where both are counted together.
+            // Proxies may report an instance's calls under its template. The instance's queue overlaps with
+            // those calls, so it is left for after the loop, where both are counted together.
             let is_instance = !row.template.is_empty();
             let is_counted_later = is_instance && proxied.is_none();
             if !is_counted_later {
@@ -89,9 +90,11 @@ impl WaitingCalls {
 }
 
 impl Proxied {
-    /// Combines the proxies' counts with the `queued` requests in the leader's queue, without counting a call twice.
+    /// Combines the proxies' counts with the `queued` requests in the leader's queue, without counting a call
+    /// twice.
     fn with_queue(self, queued: u64, oldest_queued: Option<prost_types::Duration>) -> WaitingCalls {
-        // Cap the direct calls at the queue's length, because some may have been granted since the proxy reported them.
+        // Cap the direct calls at the queue's length, because some may have been granted since the proxy
+        // reported them.
         let direct = self.direct.min(queued).saturating_add(self.stuck);
         let may_be_queued = direct.saturating_add(self.deferred.saturating_sub(self.paused));
         WaitingCalls {

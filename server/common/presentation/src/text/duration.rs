@@ -9,8 +9,8 @@ const MINUTE_MS: u128 = 60 * SECOND_MS;
 const HOUR_MS: u128 = 60 * MINUTE_MS;
 const TWO_DAYS_MS: u128 = 48 * HOUR_MS;
 
-/// Formats a duration with two or three significant digits: `0s`, `350ms`, `12.3s`, `2h 5m`. It is rounded up, so that a caller
-/// who waits for this time does not retry too early.
+/// Formats a duration with two or three significant digits: `0s`, `350ms`, `12.3s`, `2h 5m`. It is rounded
+/// up, so that a caller who waits for this time does not retry too early.
 pub fn human(duration: Duration) -> String {
     let millis = duration.as_nanos().div_ceil(1_000_000);
     match millis {

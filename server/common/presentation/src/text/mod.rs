@@ -25,7 +25,8 @@ pub(crate) fn non_empty(text: &str) -> Option<&str> {
     if text.is_empty() { None } else { Some(text) }
 }
 
-/// A resource's name as an argument of a command. A template's name is quoted, so that the shell does not expand it.
+/// A resource's name as an argument of a command. A template's name is quoted, so that the shell does not
+/// expand it.
 pub fn argument(name: &str) -> String {
     if name.ends_with('*') { format!("'{name}'") } else { name.to_owned() }
 }

@@ -26,7 +26,8 @@ pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     obstacles
 }
 
-/// Names the consumers without a budget while a budget's reserve is unused, because one of them may be misspelt.
+/// Names the consumers without a budget while a budget's reserve is unused, because one of them may be
+/// misspelt.
 pub fn unused_reserve_sentence(usage: &GetResourceUsageResponse) -> Option<String> {
     let unused = usage.budgets.iter().filter(|budget| has_unused_reserve(budget));
     let budgets: Vec<_> = unused.map(|budget| format!("`{}`", budget.budget)).collect();

@@ -21,7 +21,8 @@ struct Group {
     of_consumers: String,
 }
 
-/// Describes each cause for which requests wait. Even a limit with room can be a cause, if requests cost more than is left.
+/// Describes each cause for which requests wait. Even a limit with room can be a cause, if requests cost more
+/// than is left.
 pub fn obstacles(usage: &GetResourceUsageResponse) -> impl Iterator<Item = Obstacle> {
     groups(&usage.blocked, |blocked| blocked.waiting).into_iter().map(|group| {
         let Group { cause, limit, requests, of_consumers } = group;
@@ -42,7 +43,8 @@ pub fn backlog(usage: &GetResourceUsageResponse) -> Option<Obstacle> {
     (usage.deferred_calls > 0).then(|| Obstacle::limited(sentence))
 }
 
-/// One sentence for each cause of recent denials. Denials do not count as failed calls, because the caller can ask again.
+/// One sentence for each cause of recent denials. Denials do not count as failed calls, because the caller
+/// can ask again.
 pub fn denials(usage: &GetResourceUsageResponse) -> impl Iterator<Item = String> {
     groups(&usage.blocked, |blocked| blocked.denied).into_iter().map(
         |Group { cause, requests, of_consumers, .. }| {

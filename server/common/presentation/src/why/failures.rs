@@ -42,7 +42,8 @@ pub fn failures(usage: &GetResourceUsageResponse, state: State) -> Failures {
     let where_from = groups_sentence("Failures", usage, |results| &results.failed_calls);
     sentences.splice(insert_at..insert_at, how_many.into_iter().chain(where_from));
 
-    // Discount credential rejections once a later call has succeeded. Other errors still count, as they may be intermittent.
+    // Discount credential rejections once a later call has succeeded. Other errors still count, as they may
+    // be intermittent.
     let outdated_rejections = if has_recovered(usage) { usage.rejected_calls } else { 0 };
     let mut circuits =
         usage.resource.iter().flat_map(conditions_in_use).filter_map(|condition| condition.circuit);
@@ -96,7 +97,8 @@ fn groups_sentence(title: &str, usage: &GetResourceUsageResponse, errors: Errors
 
 /// The proxies' problems that the explanation covers, starting with the worst.
 fn problems_to_mention(usage: &GetResourceUsageResponse, state: State) -> Vec<&ProxyProblem> {
-    // Omit stalled proxies if the resource is stopped. They are only a symptom, and another sentence gives the cause.
+    // Omit stalled proxies if the resource is stopped. They are only a symptom, and another sentence gives
+    // the cause.
     let mut problems: Vec<_> = usage.proxy_problems.iter().collect();
     if state == State::Stopped {
         problems.retain(|proxy| !has_problem(proxy, Reason::Stalled));
@@ -182,15 +184,16 @@ fn failed_calls_sentence(usage: &GetResourceUsageResponse, calls: u64) -> String
     }
 }
 
-/// Whether the vendor has served a call since the failures. Another consumer's success says nothing about a group that has only
-/// failures.
+/// Whether the vendor has served a call since the failures. Another consumer's success says nothing about a
+/// group that has only failures.
 fn has_recovered(usage: &GetResourceUsageResponse) -> bool {
     let only_fails =
         |group: &CallResults| group.calls > 1 && sum(group.failed_calls.values().copied()) >= group.calls;
     usage.served_since_failure && !usage.results_with_errors.iter().any(only_fails)
 }
 
-/// Says whether the credential has worked since the failures, or should be checked. Empty, or starts with a space.
+/// Says whether the credential has worked since the failures, or should be checked. Empty, or starts with a
+/// space.
 fn credential_hint(usage: &GetResourceUsageResponse) -> &'static str {
     let proxy_gave_hint =
         usage.proxy_problems.iter().any(|proxy| has_problem(proxy, Reason::CredentialRejected));

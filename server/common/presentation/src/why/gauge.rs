@@ -5,10 +5,12 @@ use tollgate_proto::v1::{CounterFigures, FullestLimit, GetResourceUsageResponse}
 use super::SOON;
 use crate::text::duration::from_wire;
 
-/// A limit counts as nearly used up from this percentage on, unless it refills completely within `SOON` (a minute).
+/// A limit counts as nearly used up from this percentage on, unless it refills completely within `SOON` (a
+/// minute).
 pub const NEAR_PERCENT: u64 = 80;
 
-/// The fullest counter that is enforced and in use, of the limit `only` or of any limit. A nearly used-up quota takes precedence.
+/// The fullest counter that is enforced and in use, of the limit `only` or of any limit. A nearly used-up
+/// quota takes precedence.
 pub fn fullest(usage: &GetResourceUsageResponse, only: Option<&str>) -> Option<FullestLimit> {
     let mut candidates = Vec::new();
     for figures in &usage.limits {

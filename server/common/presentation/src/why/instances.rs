@@ -1,4 +1,5 @@
-//! Explains a template by its instances: how many there are, and which of them are stopped, failing or fullest.
+//! Explains a template by its instances: how many there are, and which of them are stopped, failing or
+//! fullest.
 
 use tollgate_proto::v1::{FullestInstance, InstancesOverview};
 
@@ -11,7 +12,8 @@ use super::{
 use crate::text::{duration::from_wire, thousands};
 
 impl Explanation {
-    /// Adds the instances to the explanation of their template. A few instances never make the template stopped or failing.
+    /// Adds the instances to the explanation of their template. A few instances never make the template
+    /// stopped or failing.
     pub fn with_instances(mut self, instances: &InstancesOverview) -> Explanation {
         let totals = instances.totals.unwrap_or_default();
         if totals.stopped > 0 || is_full(instances) {
@@ -20,7 +22,8 @@ impl Explanation {
         }
         let most_instances_fail = totals.failing * 2 > totals.resources;
         self.failing |= most_instances_fail;
-        // The template's own count can be higher: it includes calls that a proxy refused before they reached an instance.
+        // The template's own count can be higher: it includes calls that a proxy refused before they reached
+        // an instance.
         self.failed_calls = self.failed_calls.max(totals.failed_calls);
         self.gauge = instances.fullest.first().and_then(|instance| instance.fullest.clone());
         // The sentences about the instances replace this generic one.

@@ -1,4 +1,5 @@
-//! Explains which of a resource's API keys are out of use, as in ``1 of 3 keys cannot be used: `eu` is disabled.``
+//! Explains which of a resource's API keys are out of use, as in
+//! ``1 of 3 keys cannot be used: `eu` is disabled.``
 
 use tollgate_proto::v1::{CircuitState, KeyState, Outcome, Pause, Resource};
 

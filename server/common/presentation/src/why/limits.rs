@@ -20,7 +20,8 @@ use crate::text::{
 /// A limit with at least this period is a quota.
 const QUOTA_PERIOD: Duration = Duration::from_secs(86_400);
 
-/// One obstacle (a reason why requests wait) for each full limit. Skips shadow limits, which count calls but never block them.
+/// One obstacle (a reason why requests wait) for each full limit. Skips shadow limits, which count calls but
+/// never block them.
 pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     let Some(resource) = &usage.resource else { return Vec::new() };
     let mut obstacles = Vec::new();
@@ -33,7 +34,8 @@ pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     obstacles
 }
 
-/// Warns about each limit that counts a dimension, such as LLM tokens, if the latest calls reported no amount for it.
+/// Warns about each limit that counts a dimension, such as LLM tokens, if the latest calls reported no amount
+/// for it.
 pub fn uncounted_sentences(usage: &GetResourceUsageResponse) -> impl Iterator<Item = String> {
     usage.limits.iter().filter(|figures| figures.uncounted_calls > 0).filter_map(move |figures| {
         let limits = &usage.resource.as_ref()?.limits;
@@ -49,7 +51,8 @@ pub fn uncounted_sentences(usage: &GetResourceUsageResponse) -> impl Iterator<It
     })
 }
 
-/// A sentence for each limit that is not full yet, and whose usage comes mostly from programs outside Tollgate.
+/// A sentence for each limit that is not full yet, and whose usage comes mostly from programs outside
+/// Tollgate.
 pub fn used_by_others_sentences(usage: &GetResourceUsageResponse) -> Vec<String> {
     let mut sentences = Vec::new();
     for figures in &usage.limits {
@@ -125,8 +128,8 @@ fn time_until_room(limit: &Limit, counter: &CounterFigures) -> (Duration, String
     let refilled_in = counter.full_in.map(from_wire).unwrap_or_default();
     match limit.kind {
         Some(Kind::FixedWindow(_)) => (refilled_in, format!("It begins anew in {}", human(refilled_in))),
-        // A bucket refills evenly, and has room once `available` is back at 1. If that is -4 and `used` is 100, it needs 5 of
-        // the 100 tokens that return within `refilled_in`.
+        // A bucket refills evenly, and has room once `available` is back at 1. If that is -4 and `used` is
+        // 100, it needs 5 of the 100 tokens that return within `refilled_in`.
         Some(Kind::TokenBucket(_)) => {
             let missing = counter.available.unsigned_abs().saturating_add(1);
             let share = missing as f64 / counter.used.max(missing) as f64;
@@ -177,7 +180,8 @@ fn obstacle(limit: &Limit, expected_wait: Duration, sentence: String) -> Obstacl
     Obstacle::new(if counts_all && expected_wait > SOON { State::Stopped } else { State::Limited }, sentence)
 }
 
-/// The words before the reason why a limit is full. A rate or slots that are in full use are normal, unlike a used-up quota.
+/// The words before the reason why a limit is full. A rate or slots that are in full use are normal, unlike a
+/// used-up quota.
 fn opening(limit: &Limit, is_normal: bool) -> String {
     if is_normal {
         format!("Calls run at full speed{}, and", operations_suffix(limit))
@@ -211,7 +215,8 @@ fn operations_suffix(limit: &Limit) -> String {
     if operations.is_empty() { String::new() } else { format!(" for {}", list(&operations)) }
 }
 
-/// How long the counter stays blocked because the vendor has said that it is used up. Zero if it is not blocked.
+/// How long the counter stays blocked because the vendor has said that it is used up. Zero if it is not
+/// blocked.
 fn blocked_by_vendor_for(counter: &CounterFigures) -> Duration {
     counter.held_for.map_or(Duration::ZERO, from_wire)
 }

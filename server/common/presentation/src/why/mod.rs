@@ -1,8 +1,10 @@
-//! Says in sentences why permits of a resource are granted or not: what is in the way, until when, whose doing it is, and what
-//! can be done about it. The command line, the `/v1` routes and the dashboard show the same sentences.
+//! Says in sentences why permits of a resource are granted or not: what is in the way, until when, whose
+//! doing it is, and what can be done about it. The command line, the `/v1` routes and the dashboard show the
+//! same sentences.
 //!
-//! The child modules find the *obstacles*, such as a pause or a full limit. The worst obstacle decides the [`State`].
-//! [`explain`] starts with the obstacles' sentences, and adds failed calls, general remarks and the times of recent calls.
+//! The child modules find the *obstacles*, such as a pause or a full limit. The worst obstacle decides the
+//! [`State`]. [`explain`] starts with the obstacles' sentences, and adds failed calls, general remarks and
+//! the times of recent calls.
 
 mod budgets;
 mod delays;
@@ -43,7 +45,8 @@ use crate::{
     },
 };
 
-/// A wait of up to this long is normal. A full limit counts as stopping its resource only if it stays full for longer.
+/// A wait of up to this long is normal. A full limit counts as stopping its resource only if it stays full
+/// for longer.
 pub const SOON: Duration = Duration::from_secs(60);
 
 /// Lets `gauge::fullest` choose among all limits.
@@ -179,7 +182,8 @@ fn remarks(usage: &GetResourceUsageResponse) -> Vec<String> {
     sentences
 }
 
-/// The sentence about waiting requests. It omits their number if the obstacles' sentences have already counted them all.
+/// The sentence about waiting requests. It omits their number if the obstacles' sentences have already
+/// counted them all.
 fn queue_sentence(usage: &GetResourceUsageResponse) -> Option<String> {
     let oldest_wait = usage.consumers.iter().filter_map(|consumer| consumer.oldest_wait).map(from_wire).max();
     let explained: u64 = usage.blocked.iter().map(|blocked| blocked.waiting).sum();

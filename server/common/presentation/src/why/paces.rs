@@ -1,4 +1,5 @@
-//! Explains why permits are granted slowly. After a vendor has refused calls or failed, the cluster sets a pace. A pace applies to a resource, to one API key, or to a group of calls such as one operation.
+//! Explains why permits are granted slowly. After a vendor has refused calls or failed, the cluster sets a
+//! pace. A pace applies to a resource, to one API key, or to a group of calls such as one operation.
 
 use tollgate_proto::v1::{GetResourceUsageResponse, Pace, PaceCause, Pause, Refusals, RefusedCalls};
 
@@ -94,7 +95,8 @@ pub(super) fn is_spacing(pace: &Pace) -> bool {
         && pace.accepted_micros_per_second == pace.full_micros_per_second
 }
 
-/// Groups of calls that wait or are slowed, each with the observation that has caused it. The longest waits come first.
+/// Groups of calls that wait or are slowed, each with the observation that has caused it. The longest waits
+/// come first.
 pub(super) fn refused_groups_obstacle(refused: &[RefusedCalls]) -> Option<Obstacle> {
     let groups: Vec<_> = refused.iter().filter_map(refused_group).collect();
     if groups.is_empty() {

@@ -14,7 +14,8 @@ use crate::text::{
     thousands,
 };
 
-/// A counter of a concurrency limit whose number of usable slots has been lowered, because the vendor has refused calls.
+/// A counter of a concurrency limit whose number of usable slots has been lowered, because the vendor has
+/// refused calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoweredSlots<'a> {
     /// The limit's name.
@@ -29,8 +30,8 @@ pub struct LoweredSlots<'a> {
     pub refusals: Option<Refusals>,
 }
 
-/// The counters whose slots Tollgate has reduced after the vendor refused calls. Excludes counters that merely follow a lower
-/// limit that the vendor has stated.
+/// The counters whose slots Tollgate has reduced after the vendor refused calls. Excludes counters that
+/// merely follow a lower limit that the vendor has stated.
 pub fn lowered_slots(usage: &GetResourceUsageResponse) -> impl Iterator<Item = LoweredSlots<'_>> {
     usage.limits.iter().flat_map(move |figures| {
         figures.counters.iter().filter_map(move |counter| lowered_counter(usage, &figures.limit, counter))
@@ -81,7 +82,8 @@ fn lowered_slots_obstacle(slots: LoweredSlots<'_>) -> Obstacle {
     Obstacle::limited(sentence).with_limit(limit)
 }
 
-/// Says who holds all slots of a limit, as the reason in a sentence. Also returns for how long that will probably last.
+/// Says who holds all slots of a limit, as the reason in a sentence. Also returns for how long that will
+/// probably last.
 pub(super) fn explain_all_slots_held(
     limit: &str,
     counter: &CounterFigures,
@@ -105,8 +107,8 @@ pub(super) fn explain_all_slots_held(
         reason += &oldest_slot_sentence(slot, follows_unanswered);
     }
 
-    // Estimate the wait as the youngest running call's age, or the earliest `free_in` if that is shorter. A young call shows that
-    // slots are released often.
+    // Estimate the wait as the youngest running call's age, or the earliest `free_in` if that is shorter. A
+    // young call shows that slots are released often.
     let expected_wait = running.into_iter().map(age).chain(free_in).min().unwrap_or(Duration::ZERO);
     (expected_wait, reason)
 }
@@ -129,7 +131,8 @@ fn age(slot: &HeldSlot) -> Duration {
     slot.held_for.map_or(Duration::ZERO, from_wire)
 }
 
-/// The sentence about slots that calls without a response keep, and that are free after the times in `free_in`.
+/// The sentence about slots that calls without a response keep, and that are free after the times in
+/// `free_in`.
 fn unanswered_sentence(free_in: &[Duration]) -> Option<String> {
     let first = human(*free_in.iter().min()?);
     let last = human(*free_in.iter().max()?);

@@ -1,5 +1,6 @@
-//! Writes the sentences of `tollgate resource why` about pauses, unusable API keys, open circuit breakers, and rates that were
-//! reduced because of the vendor's responses. Each sentence is an `Obstacle`: one reason why requests wait.
+//! Writes the sentences of `tollgate resource why` about pauses, unusable API keys, open circuit breakers,
+//! and rates that were reduced because of the vendor's responses. Each sentence is an `Obstacle`: one reason
+//! why requests wait.
 //!
 //! A *condition* holds the circuit breaker and the pace of one key or, if its key is empty, of the resource.
 
@@ -26,7 +27,8 @@ pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     }
     obstacles.extend(of_resource.iter().copied().filter_map(circuit_obstacle));
 
-    // One sentence covers all keys with an open circuit. A key with a half-open circuit gets its own sentence.
+    // One sentence covers all keys with an open circuit. A key with a half-open circuit gets its own
+    // sentence.
     obstacles.extend(unusable_keys_obstacle(resource));
     for condition in &of_keys {
         if condition.circuit.is_some_and(|circuit| circuit.state() == CircuitState::HalfOpen) {
@@ -123,7 +125,8 @@ fn why_opened(circuit: &Circuit) -> String {
         (_, 0 | 1) => "a call failed".to_owned(),
         (_, in_row) => format!("{in_row} calls in a row failed"),
     };
-    // Name only a timeout as the cause, because a circuit breaker cannot tell a server error from a refused connection.
+    // Name only a timeout as the cause, because a circuit breaker cannot tell a server error from a refused
+    // connection.
     let last =
         if circuit.opened_by() == Outcome::Timeout { ", the last without an answer in time" } else { "" };
     format!("{failures}{last}")

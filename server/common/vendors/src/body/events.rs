@@ -19,7 +19,8 @@ pub struct Events {
 }
 
 impl Events {
-    /// Parses the next bytes, which may end anywhere in a line. `excerpts` collects the wanted values of each event.
+    /// Parses the next bytes, which may end anywhere in a line. `excerpts` collects the wanted values of each
+    /// event.
     pub fn feed(&mut self, mut data: &[u8], excerpts: &mut Excerpts) {
         while !data.is_empty() {
             if !self.is_plain_json && self.line_start.is_empty() && data.starts_with(b"{") {
@@ -52,7 +53,8 @@ impl Events {
     }
 
     fn end_line(&mut self, excerpts: &mut Excerpts) {
-        // An empty line ends the event. Start afresh, so that an event that is not JSON cannot affect the next one.
+        // An empty line ends the event. Start afresh, so that an event that is not JSON cannot affect the
+        // next one.
         if self.line_start.is_empty() {
             self.scanner = Scanner::default();
             // Discard what was collected from unfinished JSON.

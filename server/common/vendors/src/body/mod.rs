@@ -1,5 +1,6 @@
-//! Reads a response body while it streams: one JSON document, a stream of events, or a batch of responses. The first byte decides
-//! the format, because clients do not report the media type, and vendors sometimes state a wrong one.
+//! Reads a response body while it streams: one JSON document, a stream of events, or a batch of responses.
+//! The first byte decides the format, because clients do not report the media type, and vendors sometimes
+//! state a wrong one.
 
 mod events;
 mod multipart;
@@ -112,7 +113,8 @@ impl BodyReader {
         matches!(self.framing, Framing::Events(_))
     }
 
-    /// Chooses the parser from the body's first byte. For a streamed JSON list, also switches to one excerpt per item.
+    /// Chooses the parser from the body's first byte. For a streamed JSON list, also switches to one excerpt
+    /// per item.
     fn begin_body(&mut self, first: u8) -> Framing {
         if first == b'[' && self.list_is_stream {
             self.excerpts.root = Pointer::all_items();
@@ -121,7 +123,8 @@ impl BodyReader {
             b'{' | b'[' => Framing::Json(Scanner::default()),
             // A multipart boundary begins with `--`.
             b'-' if self.batch.is_some() => Framing::Multipart(Multipart::default()),
-            // Server-sent events begin with a comment, or with one of the fields `data`, `event`, `id` and `retry`.
+            // Server-sent events begin with a comment, or with one of the fields `data`, `event`, `id` and
+            // `retry`.
             b':' | b'd' | b'e' | b'i' | b'r' => Framing::Events(Events::default()),
             _ => Framing::Other,
         }

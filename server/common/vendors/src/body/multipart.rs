@@ -1,7 +1,9 @@
-//! Batches in `multipart/mixed`, in which each part is an HTTP request or response. Google and OData services use this format.
+//! Batches in `multipart/mixed`, in which each part is an HTTP request or response. Google and OData services
+//! use this format.
 //!
-//! Every line that begins with `--` counts as a boundary, so nested parts, such as OData's change sets, need no special case. A
-//! line of a part's body that looks like a boundary cuts that body short, and the lines after it are no HTTP message.
+//! Every line that begins with `--` counts as a boundary, so nested parts, such as OData's change sets, need
+//! no special case. A line of a part's body that looks like a boundary cuts that body short, and the lines
+//! after it are no HTTP message.
 
 use std::mem;
 
@@ -21,7 +23,8 @@ pub struct Message {
     pub body: Vec<u8>,
 }
 
-/// The sections of a part, in order: its MIME headers, and then the first line, headers and body of its HTTP message.
+/// The sections of a part, in order: its MIME headers, and then the first line, headers and body of its HTTP
+/// message.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Section {
     #[default]

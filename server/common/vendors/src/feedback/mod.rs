@@ -1,5 +1,5 @@
-//! Interprets feedback, in which a client reports the vendor's response to a call, or that no response came. The result is the
-//! input for the limiter, and Tollgate's response to the client.
+//! Interprets feedback, in which a client reports the vendor's response to a call, or that no response came.
+//! The result is the input for the limiter, and Tollgate's response to the client.
 //!
 //! | Term | Meaning |
 //! |---|---|
@@ -67,7 +67,8 @@ pub fn interpret(
         corrected_verdict(parsed.verdict, outcome, status)
     };
     let response = v1::ReportFeedbackResponse {
-        // Set `limited` only if the vendor did no work, because existing client versions retry every limited call, even a write.
+        // Set `limited` only if the vendor did no work, because existing client versions retry every limited
+        // call, even a write.
         limited: outcome == CallOutcome::Throttled && verdict == Verdict::REFUSED,
         verdict: Some(verdict.into()),
         retry: verdict.retry().into(),
@@ -78,7 +79,8 @@ pub fn interpret(
     InterpretedFeedback { outcome, answer, response: Some(response) }
 }
 
-/// The HTTP status under which the limiter counts a failed call. 0 if the call has not failed, or has no valid status.
+/// The HTTP status under which the limiter counts a failed call. 0 if the call has not failed, or has no
+/// valid status.
 fn failure_status(outcome: CallOutcome, status: u32) -> u16 {
     let has_failed = matches!(outcome, CallOutcome::ClientError | CallOutcome::ServerError);
     match u16::try_from(status) {
@@ -99,20 +101,21 @@ fn blame_for(outcome: CallOutcome, parsed: &ParsedResponse) -> v1::Blame {
     }
 }
 
-/// The longest `Retry-After` for which the proxy and the clients delay a retry by themselves. They leave longer waits to the
-/// cluster.
+/// The longest `Retry-After` for which the proxy and the clients delay a retry by themselves. They leave
+/// longer waits to the cluster.
 const CALLER_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Whether the caller will wait for at least `wait` by itself. It does if the response has a `Retry-After` in seconds that is
-/// between `wait` and `CALLER_WAIT_MAX`. The two can differ, because a preset may have found `wait` elsewhere in the response.
+/// Whether the caller will wait for at least `wait` by itself. It does if the response has a `Retry-After` in
+/// seconds that is between `wait` and `CALLER_WAIT_MAX`. The two can differ, because a preset may have found
+/// `wait` elsewhere in the response.
 fn caller_waits(wait: Duration, feedback: &v1::VendorFeedback) -> bool {
     let header = feedback.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("retry-after"));
     let seconds = header.and_then(|(_, value)| value.trim().parse().ok());
     seconds.is_some_and(|seconds| (wait..=CALLER_WAIT_MAX).contains(&Duration::from_secs(seconds)))
 }
 
-/// Decides the outcome of a call. Only the client knows whether the call was sent. The vendor's preset decides what the response
-/// means. Without a preset, the outcome that the client states usually applies.
+/// Decides the outcome of a call. Only the client knows whether the call was sent. The vendor's preset
+/// decides what the response means. Without a preset, the outcome that the client states usually applies.
 fn call_outcome(client_outcome: Option<CallOutcome>, status: u32, parsed: &ParsedResponse) -> CallOutcome {
     if cause_may_override(client_outcome, status, parsed)
         && let Some(outcome) = outcome_by_cause(status, parsed)
@@ -132,8 +135,8 @@ fn call_outcome(client_outcome: Option<CallOutcome>, status: u32, parsed: &Parse
     }
 }
 
-/// Whether a cause found in the response overrides the client's outcome. It does if the client may have looked only at the
-/// HTTP status.
+/// Whether a cause found in the response overrides the client's outcome. It does if the client may have
+/// looked only at the HTTP status.
 fn cause_may_override(client_outcome: Option<CallOutcome>, status: u32, parsed: &ParsedResponse) -> bool {
     match client_outcome {
         None | Some(CallOutcome::ServerError | CallOutcome::ClientError) => true,
@@ -155,7 +158,8 @@ fn outcome_by_cause(status: u32, parsed: &ParsedResponse) -> Option<CallOutcome>
     }
 }
 
-/// Corrects the verdict with the call's outcome, which may show a refusal, or how a call without a status ended.
+/// Corrects the verdict with the call's outcome, which may show a refusal, or how a call without a status
+/// ended.
 fn corrected_verdict(verdict: Verdict, outcome: CallOutcome, status: Option<u32>) -> Verdict {
     match outcome {
         CallOutcome::Throttled if verdict.performed != Performed::Partly => {
@@ -169,8 +173,8 @@ fn corrected_verdict(verdict: Verdict, outcome: CallOutcome, status: Option<u32>
     }
 }
 
-/// The outcome of a call that was not refused because of a limit. A status that HTTP does not define counts as a failure of
-/// the server (RFC 9110, section 15).
+/// The outcome of a call that was not refused because of a limit. A status that HTTP does not define counts
+/// as a failure of the server (RFC 9110, section 15).
 fn outcome_by_status(status: u32) -> CallOutcome {
     match status {
         100..=399 => CallOutcome::Ok,
@@ -216,7 +220,8 @@ fn pause_reason(parsed: &ParsedResponse, status: u32) -> Label {
         None if parsed.report.is_partial => format!("{} refused a part of a call", parsed.vendor),
         None => format!("{} answered {status}", parsed.vendor),
     };
-    // This text is a valid label: the name of a vendor and a status are short, and have no control characters.
+    // This text is a valid label: the name of a vendor and a status are short, and have no control
+    // characters.
     Label::new(&reason).unwrap_or_default()
 }
 
@@ -224,8 +229,8 @@ fn capped_wait(wait: Duration) -> Nanos {
     Nanos(u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)).min(VendorAnswer::LONGEST_WAIT)
 }
 
-/// Lengthens a wait by up to 10%, so that workers that were refused together do not retry together. `jitter` is a random
-/// number from 0 to 1,000.
+/// Lengthens a wait by up to 10%, so that workers that were refused together do not retry together. `jitter`
+/// is a random number from 0 to 1,000.
 fn with_jitter(wait: Nanos, jitter: u64) -> Nanos {
     // Each unit of `jitter` adds 0.01 %.
     let extra_nanos = wait.0 / 10_000 * jitter.min(1_000);

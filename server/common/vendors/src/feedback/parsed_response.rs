@@ -1,11 +1,14 @@
-//! Reads a vendor's response with the profile of that vendor: the part of its preset that describes its responses.
+//! Reads a vendor's response with the profile of that vendor: the part of its preset that describes its
+//! responses.
 //!
-//! The result has two parts. The *verdict* says whether the vendor performed the call, and why it failed. The *report* has the
-//! figures on limits and costs. A client may send its own verdict, which replaces the verdict that is judged here.
+//! The result has two parts. The *verdict* says whether the vendor performed the call, and why it failed. The
+//! *report* has the figures on limits and costs. A client may send its own verdict, which replaces the
+//! verdict that is judged here.
 //!
-//! Clients forward responses as they received them through proxies and CDNs, with dozens of headers, bodies of any size, and
-//! undefined statuses. No such input makes a release fail, because the slot would then be held until its lease expires, and the
-//! feedback would be lost. Headers that the profile does not name are ignored, and input beyond the bounds is dropped.
+//! Clients forward responses as they received them through proxies and CDNs, with dozens of headers, bodies
+//! of any size, and undefined statuses. No such input makes a release fail, because the slot would then be
+//! held until its lease expires, and the feedback would be lost. Headers that the profile does not name are
+//! ignored, and input beyond the bounds is dropped.
 
 use std::sync::Arc;
 
@@ -20,8 +23,8 @@ use crate::{
     verdict::{self, Cause, CredentialFault, Judgement, Observed, Performed, Request, Verdict},
 };
 
-/// The maximum number of headers to read, counting only headers that the profile names. No profile names this many, so a response
-/// exceeds the bound only by repeating a name in different letter cases.
+/// The maximum number of headers to read, counting only headers that the profile names. No profile names this
+/// many, so a response exceeds the bound only by repeating a name in different letter cases.
 const HEADERS_MAX: usize = 32;
 /// The maximum length of an error code. Vendors' codes are words, so this is ample.
 const ERROR_CODE_BYTES_MAX: usize = 200;
@@ -35,8 +38,8 @@ pub struct FeedbackContext<'p> {
     pub received_at: WallTime,
     /// The resource's rules for feedback, as far as this node knows them.
     pub rules: FeedbackRules,
-    /// A random number from 0 to 1,000 that lengthens the vendor's wait by 0% to 10%, so that fleets that were refused at the
-    /// same time do not retry at the same time.
+    /// A random number from 0 to 1,000 that lengthens the vendor's wait by 0% to 10%, so that fleets that
+    /// were refused at the same time do not retry at the same time.
     pub jitter: u64,
 }
 
@@ -56,7 +59,8 @@ impl Default for FeedbackContext<'_> {
 pub struct ParsedResponse<'a> {
     /// The vendor's name, for use in messages.
     pub vendor: &'a str,
-    /// True if the vendor's preset or the client's verdict was used. False if only the rules of HTTP were used.
+    /// True if the vendor's preset or the client's verdict was used. False if only the rules of HTTP were
+    /// used.
     pub is_by_preset: bool,
     /// The verdict on the call.
     pub verdict: Verdict,
@@ -64,8 +68,8 @@ pub struct ParsedResponse<'a> {
     pub credential: Option<CredentialFault>,
     /// Whether the cause is more than a guess. See [`Judgement::is_cause_named`].
     pub is_cause_named: bool,
-    /// Whether the response has clear evidence against the credential. This is stricter than `verdict.cause`, which also blames
-    /// the credential for any unexplained redirect.
+    /// Whether the response has clear evidence against the credential. This is stricter than `verdict.cause`,
+    /// which also blames the credential for any unexplained redirect.
     pub blames_credential: bool,
     /// What the response says about the vendor's limits.
     pub report: Report,
@@ -74,8 +78,8 @@ pub struct ParsedResponse<'a> {
 }
 
 impl<'a> ParsedResponse<'a> {
-    /// Parses the response with the preset of the vendor that the client names, or else of the resource's vendor. Without a
-    /// preset, uses [`Profile::standard`].
+    /// Parses the response with the preset of the vendor that the client names, or else of the resource's
+    /// vendor. Without a preset, uses [`Profile::standard`].
     pub fn of(feedback: &'a v1::VendorFeedback, context: &'a FeedbackContext<'_>) -> ParsedResponse<'a> {
         let vendors = [feedback.vendor.as_str(), context.rules.vendor.as_str()];
         let vendor = vendors.into_iter().find(|vendor| !vendor.is_empty());
@@ -178,7 +182,8 @@ fn as_rule(verdict: Verdict, status: u16) -> Arc<ErrorRules> {
     Arc::new(ErrorRules { code_at: Vec::new(), patterns: vec![pattern] })
 }
 
-/// Adds the costs that the client itself has read from the response. If the report already has a cost, the higher one applies.
+/// Adds the costs that the client itself has read from the response. If the report already has a cost, the
+/// higher one applies.
 fn add_stated_costs(report: &mut Report, feedback: &v1::VendorFeedback) {
     report.cost = report.cost.max(feedback.cost.filter(|cost| *cost <= COUNT_MAX));
     for (name, amount) in feedback.amounts.iter().filter(|(_, amount)| **amount <= COUNT_MAX) {

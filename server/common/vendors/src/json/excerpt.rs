@@ -12,10 +12,11 @@ const WITH_TEXTS_BYTES_MAX: usize = 4 << 10;
 /// An excerpt takes no more numbers after this many bytes.
 const BYTES_MAX: usize = 32 << 10;
 
-/// Builds an excerpt of each value at a *root* position. An excerpt has the structure of the original, but only the values at the
-/// chosen positions. It stores a list as an object whose keys are the indexes.
+/// Builds an excerpt of each value at a *root* position. An excerpt has the structure of the original, but
+/// only the values at the chosen positions. It stores a list as an object whose keys are the indexes.
 ///
-/// For example, keeping `/errors/*/code` reduces `{"id": 1, "errors": [{"code": 7}]}` to `{"errors": {"0": {"code": 7}}}`.
+/// For example, keeping `/errors/*/code` reduces `{"id": 1, "errors": [{"code": 7}]}` to
+/// `{"errors": {"0": {"code": 7}}}`.
 pub struct Excerpts {
     pub root: Pointer,
     /// The positions to keep, relative to the root.

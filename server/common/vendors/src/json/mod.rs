@@ -12,7 +12,8 @@ pub(crate) use self::{
     scanner::{ScannedValue, Scanner, Step, Visitor},
 };
 
-/// Parses a small body. Tolerates a byte order mark and invalid UTF-8 (such as names in Latin-1), which some vendors send.
+/// Parses a small body. Tolerates a byte order mark and invalid UTF-8 (such as names in Latin-1), which some
+/// vendors send.
 pub(crate) fn parse(body: &[u8]) -> Option<Value> {
     serde_json::from_str(String::from_utf8_lossy(body).trim_start_matches('\u{feff}')).ok()
 }

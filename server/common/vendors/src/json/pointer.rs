@@ -13,8 +13,8 @@ pub struct Pointer(Vec<String>);
 const ANY: &str = "*";
 
 impl Pointer {
-    /// The values at this position, in their order. An object whose keys are numbers counts as a list, because the
-    /// shortened documents of `excerpt.rs` store lists that way.
+    /// The values at this position, in their order. An object whose keys are numbers counts as a list,
+    /// because the shortened documents of `excerpt.rs` store lists that way.
     pub fn select<'v>(&self, document: &'v Value) -> Vec<&'v Value> {
         let mut values = vec![document];
         for name in &self.0 {

@@ -1,8 +1,10 @@
-//! A JSON parser that is fed piece by piece, and reports each value with its path. Its memory is bounded, so it keeps only the
-//! start of a long string. It does not validate: for a body that is not JSON, it reports values that make no sense.
+//! A JSON parser that is fed piece by piece, and reports each value with its path. Its memory is bounded, so
+//! it keeps only the start of a long string. It does not validate: for a body that is not JSON, it reports
+//! values that make no sense.
 //!
-//! For `{"a": [7]}`, the visitor gets `7` at `/a/0`, then the list at `/a`, and then the object at the root. If the visitor does
-//! not enter a container (an object or a list), the scanner skips its contents and reports only its end.
+//! For `{"a": [7]}`, the visitor gets `7` at `/a/0`, then the list at `/a`, and then the object at the root.
+//! If the visitor does not enter a container (an object or a list), the scanner skips its contents and
+//! reports only its end.
 
 use std::mem;
 
@@ -23,7 +25,8 @@ pub enum Step {
 
 /// A value that has ended.
 pub enum ScannedValue<'a> {
-    /// `start` is the beginning of the string, with its escapes. `bytes` is about the length of the whole string without them.
+    /// `start` is the beginning of the string, with its escapes. `bytes` is about the length of the whole
+    /// string without them.
     Text { start: &'a [u8], bytes: u64 },
     /// A number, `true`, `false` or `null`.
     Literal(&'a [u8]),
@@ -79,8 +82,8 @@ impl Scanner {
         }
     }
 
-    /// Handles one byte outside strings and literals. Returns the number of bytes consumed, as do `in_text` and `in_literal`.
-    /// That is 0 at the start of a literal, so that `in_literal` reads the byte again.
+    /// Handles one byte outside strings and literals. Returns the number of bytes consumed, as do `in_text`
+    /// and `in_literal`. That is 0 at the start of a literal, so that `in_literal` reads the byte again.
     fn between_values(&mut self, byte: u8, visitor: &mut impl Visitor) -> usize {
         if byte.is_ascii_whitespace() {
             return 1;
@@ -155,7 +158,8 @@ impl Scanner {
 
     fn after_backslash(&mut self, byte: u8) -> usize {
         self.append_to_token(&[b'\\', byte]);
-        // Count the unescaped length: the two bytes of `\n` stand for one, and the six of `\u4e2d` for about three.
+        // Count the unescaped length: the two bytes of `\n` stand for one, and the six of `\u4e2d` for about
+        // three.
         let escape_overhead = if byte == b'u' { 3 } else { 1 };
         self.token_bytes = self.token_bytes.saturating_sub(escape_overhead);
         self.state = State::InText;

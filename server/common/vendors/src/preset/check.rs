@@ -66,8 +66,8 @@ fn response_rule_problems(preset: &Preset) -> Vec<(&'static str, String)> {
     problems
 }
 
-/// Finds an operation or a dimension of the route that no plan knows, because a misspelt name would escape its limit. Also checks
-/// that a batch route has a `[batch]` table.
+/// Finds an operation or a dimension of the route that no plan knows, because a misspelt name would escape
+/// its limit. Also checks that a batch route has a `[batch]` table.
 fn route_problems(preset: &Preset, route: &Route) -> Vec<(&'static str, String)> {
     let patterns = operation_patterns(preset);
     let dimensions: BTreeSet<_> =
@@ -151,7 +151,8 @@ fn plan_problems(preset: &Preset, plan: &Plan) -> Vec<String> {
     problems
 }
 
-/// Checks each allowance, which makes the amount of a window limit depend on a parameter, such as the number of licences.
+/// Checks each allowance, which makes the amount of a window limit depend on a parameter, such as the number
+/// of licences.
 fn check_allowances(preset: &Preset, plan: &Plan, problems: &mut Vec<String>) {
     for allowance in &plan.allowances {
         if !preset.parameters.iter().any(|parameter| parameter.name == allowance.parameter) {

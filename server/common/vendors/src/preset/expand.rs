@@ -9,7 +9,8 @@ use tollgate_proto::v1::{
 use super::{Allowance, Operation, Plan, Preset};
 
 impl Preset {
-    /// The plan's limits, with the amounts that the parameters add, such as 1,000 daily calls for each licence.
+    /// The plan's limits, with the amounts that the parameters add, such as 1,000 daily calls for each
+    /// licence.
     fn limits_with_allowances(&self, plan: &Plan, values: &BTreeMap<String, u64>) -> Vec<Limit> {
         let mut limits = plan.limits.clone();
         for allowance in &plan.allowances {
@@ -29,7 +30,8 @@ impl Preset {
         limits
     }
 
-    /// The amount that an allowance adds to its limit, for the parameter's value in `values` or else its default.
+    /// The amount that an allowance adds to its limit, for the parameter's value in `values` or else its
+    /// default.
     fn added_amount(&self, allowance: &Allowance, values: &BTreeMap<String, u64>) -> u64 {
         let parameter = self.parameters.iter().find(|parameter| parameter.name == allowance.parameter);
         let default = parameter.map_or(0, |parameter| parameter.default);
@@ -39,8 +41,9 @@ impl Preset {
         if product == 0 { 0 } else { (product / allowance.per).max(1) }
     }
 
-    /// Expands a plan into an unnamed resource definition, which reads feedback with this preset and has a circuit breaker.
-    /// `values` has parameter values by name, and other parameters take their defaults. `keys` are the resource's keys.
+    /// Expands a plan into an unnamed resource definition, which reads feedback with this preset and has a
+    /// circuit breaker. `values` has parameter values by name, and other parameters take their defaults.
+    /// `keys` are the resource's keys.
     pub fn expand(&self, plan: &Plan, values: &BTreeMap<String, u64>, keys: &[String]) -> Resource {
         let mut limits = self.limits_with_allowances(plan, values);
         // A resource without keys has one credential, so a limit for each key covers the whole resource.
@@ -54,7 +57,8 @@ impl Preset {
             "" => format!("{} {}", self.title, plan.name),
             description => format!("{}, {description}", self.title),
         };
-        // Report unknown operations if every limit applies only to certain operations, because no limit would count such calls.
+        // Report unknown operations if every limit applies only to certain operations, because no limit would
+        // count such calls.
         let mut known_operations = Vec::new();
         let mut unknown_operations = UnknownOperations::Accept;
         if limits.iter().all(|limit| !limit.operations.is_empty()) {
@@ -62,8 +66,8 @@ impl Preset {
             unknown_operations = UnknownOperations::Report;
         }
 
-        // Allow 15 minutes to correct a call's cost if the response states it. An LLM call or a bulk lookup can take many
-        // minutes.
+        // Allow 15 minutes to correct a call's cost if the response states it. An LLM call or a bulk lookup
+        // can take many minutes.
         let response_states_cost = self
             .routes
             .iter()
@@ -90,8 +94,9 @@ impl Plan {
         self.operations.iter().map(|operation| operation.name.clone()).collect()
     }
 
-    /// The costs of all operations up to the last operation whose cost is not 1. Later operations cost 1 by default. Earlier
-    /// operations are listed even if they cost 1, because patterns can overlap and the first match applies.
+    /// The costs of all operations up to the last operation whose cost is not 1. Later operations cost 1 by
+    /// default. Earlier operations are listed even if they cost 1, because patterns can overlap and the first
+    /// match applies.
     fn operation_costs(&self) -> Vec<OperationCost> {
         let last = self.operations.iter().rposition(|operation| operation.cost != 1);
         let listed = &self.operations[..last.map_or(0, |last| last + 1)];
@@ -101,7 +106,8 @@ impl Plan {
     }
 }
 
-/// A circuit breaker with the server's default settings. Each key has its own circuit, so a failing key does not stop other keys.
+/// A circuit breaker with the server's default settings. Each key has its own circuit, so a failing key does
+/// not stop other keys.
 fn circuit_breaker(keys: &[String]) -> CircuitBreaker {
     let scope = if keys.is_empty() { Scope::Resource } else { Scope::Key };
     CircuitBreaker { scope: scope.into(), ..CircuitBreaker::default() }

@@ -10,7 +10,8 @@ use tollgate_definitions::text;
 
 use super::{FaultyPreset, Preset, Presets, read};
 
-/// The built-in presets and the user's presets. A user's preset replaces the built-in preset for the same vendor.
+/// The built-in presets and the user's presets. A user's preset replaces the built-in preset for the same
+/// vendor.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     /// The built-in and the user's presets together.
@@ -71,8 +72,8 @@ pub enum PresetFileError {
 ///
 /// # Errors
 ///
-/// Fails at the first file that cannot be read, is not a valid preset, or has the same vendor as an earlier file. Also fails if a
-/// directory has no `.toml` file.
+/// Fails at the first file that cannot be read, is not a valid preset, or has the same vendor as an earlier
+/// file. Also fails if a directory has no `.toml` file.
 pub fn load(paths: &[PathBuf]) -> Result<Loaded, PresetFileError> {
     let embedded = Presets::embedded();
     let mut loaded = Loaded { presets: embedded.clone(), files: Vec::new() };
@@ -110,8 +111,8 @@ fn parse(bytes: Vec<u8>) -> Result<Preset, FaultyPreset> {
     if faults.is_empty() { Ok(preset) } else { Err(FaultyPreset(faults)) }
 }
 
-/// The path itself, or the `.toml` files of a directory. They are sorted, so that every start reads and reports them in one
-/// order.
+/// The path itself, or the `.toml` files of a directory. They are sorted, so that every start reads and
+/// reports them in one order.
 fn files_at(path: &Path) -> Result<Vec<PathBuf>, PresetFileError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -134,7 +135,8 @@ fn unreadable(path: &Path, error: io::Error) -> PresetFileError {
 /// The user's own presets.
 #[derive(Debug, clap::Args)]
 pub struct OwnPresets {
-    /// Your own preset file, or a directory of them. It replaces the built-in preset of the same vendor. Can be repeated.
+    /// Your own preset file, or a directory of them. It replaces the built-in preset of the same vendor. Can
+    /// be repeated.
     #[arg(long = "preset-file", value_name = "PATH")]
     pub files: Vec<PathBuf>,
 }

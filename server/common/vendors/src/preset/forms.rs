@@ -1,5 +1,5 @@
-//! Reads the `[batch]`, `[usage]` and `[[family]]` tables of a preset. They describe the vendor's batch calls, where it reports
-//! LLM tokens, and which LLM models share their limits.
+//! Reads the `[batch]`, `[usage]` and `[[family]]` tables of a preset. They describe the vendor's batch
+//! calls, where it reports LLM tokens, and which LLM models share their limits.
 
 use tollgate_definitions::toml_reader::{Reader, Section};
 

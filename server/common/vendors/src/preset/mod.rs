@@ -1,5 +1,5 @@
-//! A preset is a file with the published limits of one vendor. The built-in presets are in `presets/`, and users can add their
-//! own.
+//! A preset is a file with the published limits of one vendor. The built-in presets are in `presets/`, and
+//! users can add their own.
 //!
 //! ```toml
 //! vendor = "salesforce"
@@ -29,18 +29,21 @@
 //! amount = 1_000
 //! ```
 //!
-//! A top-level `[[limit]]` or `dispatch_tolerance` applies to all plans, and a plan states only its differences.
+//! A top-level `[[limit]]` or `dispatch_tolerance` applies to all plans, and a plan states only its
+//! differences.
 //!
 //! A resource without keys has one credential, so a limit with `scope = "key"` applies to the whole resource.
 //!
-//! A token bucket named `minute-spread` spreads the calls of the fixed window `minute` over its period. If a resource changes
-//! the window's amount or period, the bucket changes with it.
+//! A token bucket named `minute-spread` spreads the calls of the fixed window `minute` over its period. If a
+//! resource changes the window's amount or period, the bucket changes with it.
 //!
 //! The other keys, all of which `deploy/preset.example.toml` shows:
 //!
-//! * `[[operation]]` (for all plans) and `[[plan.operation]]` list the operations that the limits distinguish, and their default
-//!   costs. If every limit is restricted to certain operations, the resource reports unknown operations.
-//! * `[[header]]`, `[[limited]]` and `[[error]]` describe the vendor's responses, and become a [`Profile`]; see `profile.rs`.
+//! * `[[operation]]` (for all plans) and `[[plan.operation]]` list the operations that the limits
+//!   distinguish, and their default costs. If every limit is restricted to certain operations, the resource
+//!   reports unknown operations.
+//! * `[[header]]`, `[[limited]]` and `[[error]]` describe the vendor's responses, and become a [`Profile`];
+//!   see `profile.rs`.
 //! * `code_at` has one or more positions of error codes and messages in a JSON body.
 //! * `origin`, `credential`, `links`, `[[family]]` and `[[route]]` are for the proxy: see [`crate::route`].
 
@@ -85,7 +88,8 @@ pub struct Preset {
     pub vendor: String,
     /// The vendor's display name.
     pub title: String,
-    /// The origin of the vendor's API. `None` if it varies by product, or by account in a way that `{tenant}` cannot express.
+    /// The origin of the vendor's API. `None` if it varies by product, or by account in a way that `{tenant}`
+    /// cannot express.
     pub origin: Option<OriginPattern>,
     /// Other addresses at which programs call the same API.
     pub other_origins: Vec<OriginPattern>,
@@ -99,7 +103,8 @@ pub struct Preset {
     pub parameters: Vec<Parameter>,
     /// Plans, tiers or products; at least one.
     pub plans: Vec<Plan>,
-    /// The positions of error codes and messages in a JSON body, as JSON pointers (RFC 6901) such as `/0/errorCode`.
+    /// The positions of error codes and messages in a JSON body, as JSON pointers (RFC 6901) such as
+    /// `/0/errorCode`.
     pub code_at: Vec<Pointer>,
     /// The elements of an XML body that hold error codes and messages.
     pub code_elements: Vec<String>,
@@ -117,8 +122,8 @@ pub struct Preset {
     pub merges: Vec<MergeRule>,
     /// The positions of a record's fields in request bodies.
     pub fields: Vec<FieldsRule>,
-    /// Response fields with URLs that SDKs follow. The proxy rewrites these URLs to its own address. A leading `*` matches any
-    /// text.
+    /// Response fields with URLs that SDKs follow. The proxy rewrites these URLs to its own address. A
+    /// leading `*` matches any text.
     pub links: Vec<String>,
     /// The response header whose value `false` keeps the vendor's SDKs from retrying.
     pub should_retry_header: Option<HeaderName>,
@@ -130,8 +135,9 @@ pub struct Preset {
 pub const BODY_BYTES_MAX: usize = 8 << 10;
 
 impl Preset {
-    /// Whether a refusal pattern needs an error code, but the preset has neither `code_at` nor `code_elements` to find that code
-    /// in a body. Such a pattern matches only if the client states the code.
+    /// Whether a refusal pattern needs an error code, but the preset has neither `code_at` nor
+    /// `code_elements` to find that code in a body. Such a pattern matches only if the client states the
+    /// code.
     pub fn needs_codes_of_clients(&self) -> bool {
         let needs_code = |pattern: &RefusalPattern| {
             pattern.code.as_ref().or(pattern.code_contains.as_ref()).is_some_and(|code| !code.is_empty())

@@ -1,5 +1,5 @@
-//! Derives the facts about a preset's limits that are needed to read a response. They cover all plans, because the plan is
-//! unknown when a response is read.
+//! Derives the facts about a preset's limits that are needed to read a response. They cover all plans,
+//! because the plan is unknown when a response is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +19,8 @@ pub fn buckets(plans: &[Plan]) -> BTreeSet<LimitName> {
 
 /// For each limit, the labels by which it selects calls in every plan that has the limit.
 ///
-/// For example, if a limit selects by operation and subject in one plan, and only by operation in another, its label is the
-/// operation.
+/// For example, if a limit selects by operation and subject in one plan, and only by operation in another,
+/// its label is the operation.
 pub fn call_labels(plans: &[Plan]) -> BTreeMap<LimitName, Vec<CallLabel>> {
     let mut by_limit = BTreeMap::new();
     for limit in plans.iter().flat_map(|plan| &plan.limits) {

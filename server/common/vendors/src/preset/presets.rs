@@ -131,7 +131,8 @@ impl Presets {
         })
     }
 
-    /// A fault for each route whose `usage` or `model` names no preset with a `[usage]` table, among these presets and `extra`.
+    /// A fault for each route whose `usage` or `model` names no preset with a `[usage]` table, among these
+    /// presets and `extra`.
     pub fn unknown_usages<'p>(
         &'p self,
         routes: &Routes,
@@ -239,7 +240,8 @@ impl PresetPlan for Selected<'_> {
     }
 
     fn expand(&self, given: &BTreeMap<String, u64>, keys: &[String]) -> v1::Resource {
-        // List the operations even if the plan accepts unknown operations, because the file may choose to refuse them.
+        // List the operations even if the plan accepts unknown operations, because the file may choose to
+        // refuse them.
         let known_operations = self.plan.operation_names();
         v1::Resource { known_operations, ..self.preset.expand(self.plan, given, keys) }
     }

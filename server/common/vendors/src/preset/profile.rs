@@ -1,7 +1,7 @@
 //! Reads the [`Profile`] of a vendor from TOML: how its responses state limits and errors.
 //!
-//! `[[header]]` says what a figure in a header means, and `[[field]]` does so for a JSON body. `[[limited]]` recognises a refusal
-//! because of a limit, and `[[error]]` says what is to blame for an error.
+//! `[[header]]` says what a figure in a header means, and `[[field]]` does so for a JSON body. `[[limited]]`
+//! recognises a refusal because of a limit, and `[[error]]` says what is to blame for an error.
 //!
 //! ```toml
 //! [[header]]
@@ -44,7 +44,8 @@
 //!
 //! If no `[[limited]]` table has the status 429, a 429 counts as a refusal, as in HTTP.
 //!
-//! The functions here read all keys of a table before they give up with `?`, so that the reader collects every fault.
+//! The functions here read all keys of a table before they give up with `?`, so that the reader collects
+//! every fault.
 
 use http::HeaderName;
 use tollgate_definitions::toml_reader::{Reader, Section};
@@ -155,7 +156,8 @@ fn header<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<H
     let item = reader.text(&mut section, "item");
     let unknown = reader.text(&mut section, "unknown");
     let only_if = condition(reader, &mut section, "only_if");
-    // `finish` reports unread keys as unknown. Which keys are read depends on the meaning, so skip it if that is invalid.
+    // `finish` reports unread keys as unknown. Which keys are read depends on the meaning, so skip it if that
+    // is invalid.
     if meaning.is_some() {
         reader.finish(section);
     }
@@ -194,7 +196,8 @@ fn meaning<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option
     })
 }
 
-/// With `gives = "cost"`, the figure is the call's cost, or its amount of a `dimension` if the table names one.
+/// With `gives = "cost"`, the figure is the call's cost, or its amount of a `dimension` if the table names
+/// one.
 fn cost_meaning<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<FigureMeaning> {
     let Some(name) = reader.text::<String>(section, "dimension") else { return Some(FigureMeaning::Cost) };
     match Dimension::new(&name) {

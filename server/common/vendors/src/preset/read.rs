@@ -1,7 +1,8 @@
 //! Reads presets from TOML. `mod.rs` shows the format.
 //!
-//! An invalid value does not stop the reading: the `Reader` records a fault, and a placeholder takes the value's place. So the
-//! user sees all faults at once. `reader.finish(section)` reports the keys that were not read as unknown.
+//! An invalid value does not stop the reading: the `Reader` records a fault, and a placeholder takes the
+//! value's place. So the user sees all faults at once. `reader.finish(section)` reports the keys that were
+//! not read as unknown.
 
 use std::sync::Arc;
 
@@ -205,7 +206,8 @@ fn allowance<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Allow
 const DEFAULT_PARAMETER_MAX: u64 = 1_000_000;
 
 fn parameter<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Parameter {
-    // A parameter with an `example` instead of a `default` must be set by the user. Its example is stored in `default`.
+    // A parameter with an `example` instead of a `default` must be set by the user. Its example is stored in
+    // `default`.
     let is_required = section.has("example") && !section.has("default");
     let value_key = if is_required { "example" } else { "default" };
     let parameter = Parameter {
@@ -222,7 +224,8 @@ fn parameter<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Param
     parameter
 }
 
-/// Reads the `[[operation]]` tables of a preset or a plan. Their order matters, because the first match applies.
+/// Reads the `[[operation]]` tables of a preset or a plan. Their order matters, because the first match
+/// applies.
 fn operations<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Vec<Operation> {
     let sections = reader.sections(section, "operation");
     sections.into_iter().map(|section| operation(reader, section)).collect()

@@ -1,6 +1,8 @@
-//! Finds the error codes of a response with a preset, and the refusals that a successful batch or stream contains.
+//! Finds the error codes of a response with a preset, and the refusals that a successful batch or stream
+//! contains.
 //!
-//! A [`Report`] holds what one response says about the vendor's limits. A refusal sets `Report::limited`. `Report::is_partial` means that the vendor may have performed the rest of the call.
+//! A [`Report`] holds what one response says about the vendor's limits. A refusal sets `Report::limited`.
+//! `Report::is_partial` means that the vendor may have performed the rest of the call.
 
 use jiff::Timestamp;
 
@@ -22,8 +24,8 @@ const FAILED_DEPENDENCY: u16 = 424;
 const UNKNOWN_TIME: Timestamp = Timestamp::UNIX_EPOCH;
 
 impl Preset {
-    /// The error codes and messages in a response body, in the order of the JSON pointers in `code_at`. Empty if the body
-    /// exceeds 8 KiB. For a SOAP fault, returns the fault's code and message.
+    /// The error codes and messages in a response body, in the order of the JSON pointers in `code_at`. Empty
+    /// if the body exceeds 8 KiB. For a SOAP fault, returns the fault's code and message.
     pub fn codes_in(&self, body: &[u8]) -> Vec<String> {
         if let Some(fault) = soap::fault(body) {
             return vec![fault.code, fault.message];
@@ -47,8 +49,8 @@ impl Preset {
         self.code_at.iter().chain(self.profile.fields.iter().map(|field| &field.at))
     }
 
-    /// Adds the refusals in the parts of a batch, or in the events of a stream, to the report on the `whole` response. The
-    /// refusal with the longest wait applies.
+    /// Adds the refusals in the parts of a batch, or in the events of a stream, to the report on the `whole`
+    /// response. The refusal with the longest wait applies.
     pub(crate) fn with_inner_refusals(
         &self,
         mut whole: Report,
@@ -73,7 +75,8 @@ impl Preset {
         }
     }
 
-    /// Whether a batch stopped at a failed part. It then has an error status, although its earlier parts were performed.
+    /// Whether a batch stopped at a failed part. It then has an error status, although its earlier parts were
+    /// performed.
     fn is_interrupted_batch(&self, status: u16, body: &[u8]) -> bool {
         let is_multipart = body.trim_ascii_start().starts_with(b"--");
         status >= 400 && self.batch.is_some() && (status == FAILED_DEPENDENCY || is_multipart)
@@ -120,8 +123,8 @@ impl Preset {
         inner
     }
 
-    /// The report on one response of a batch, if it is a refusal. Absolute times are used only if the response has a `Date`
-    /// header.
+    /// The report on one response of a batch, if it is a refusal. Absolute times are used only if the
+    /// response has a `Date` header.
     pub fn refusal_in(&self, part: &PartResponse) -> Option<Report> {
         let report = self.read_part(part, UNKNOWN_TIME);
         report.limited.then_some(report)
@@ -138,8 +141,8 @@ impl Preset {
         self.read_one(part.status, &headers, &part.body, received_at)
     }
 
-    /// If the profile has no rule for spent credit, returns a matching credit rule from a built-in LLM preset. Many vendors copy
-    /// those APIs and their errors.
+    /// If the profile has no rule for spent credit, returns a matching credit rule from a built-in LLM
+    /// preset. Many vendors copy those APIs and their errors.
     pub(crate) fn borrowed_credit_rule(
         profile: &Profile,
         response: &VendorResponse<'_>,

@@ -17,12 +17,14 @@ pub enum StatedCost {
     Results(Pointer),
 }
 
-/// A route's rule for finding the number of items in a request, such as a page size or the length of a list of ids.
+/// A route's rule for finding the number of items in a request, such as a page size or the length of a list
+/// of ids.
 #[derive(Clone, Debug)]
 pub struct Quantity {
     /// The values are numbers, such as a page size. Otherwise they are lists, whose items are counted.
     pub is_number: bool,
-    /// Where to look, such as `{body.ids}`. The first value that the request has applies. A plain number is a default.
+    /// Where to look, such as `{body.ids}`. The first value that the request has applies. A plain number is a
+    /// default.
     pub values: Vec<Template>,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct PendingQuantity {
 }
 
 impl PendingQuantity {
-    /// Goes through the rule's values until one is known without the body, and notes the body fields that come before it.
+    /// Goes through the rule's values until one is known without the body, and notes the body fields that
+    /// come before it.
     pub fn new(rule: &Quantity, captures: &Captures<'_>, query: &str) -> PendingQuantity {
         let mut quantity =
             PendingQuantity { is_number: rule.is_number, body_fields: Vec::new(), fallback: None };
@@ -85,7 +88,8 @@ impl PendingQuantity {
         if values.is_empty() { None } else { Some(values.len() as u64) }
     }
 
-    /// Reads the quantity from a query or form. A list may repeat its parameter (`id=1&id=2`) or use commas (`id=1,2`).
+    /// Reads the quantity from a query or form. A list may repeat its parameter (`id=1&id=2`) or use commas
+    /// (`id=1,2`).
     fn read_from_form(&self, form: &[u8], name: &str) -> Option<u64> {
         let values = form_urlencoded::parse(form).filter(|(key, _)| key.trim_end_matches("[]") == name);
         let numbers = values.filter_map(|(_, value)| self.read_from_text(&value));

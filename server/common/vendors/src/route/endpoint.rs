@@ -1,9 +1,9 @@
-//! Derives a call's endpoint: its method and its path without ids. When the vendor rate-limits an endpoint, the cluster pauses
-//! that endpoint and lets calls to other endpoints continue.
+//! Derives a call's endpoint: its method and its path without ids. When the vendor rate-limits an endpoint,
+//! the cluster pauses that endpoint and lets calls to other endpoints continue.
 //!
-//! Endpoints appear in the cluster's log and dashboard, so they omit the query, and a segment that may be an id or a secret
-//! becomes `*`. If an id is not recognized, a pause covers only the calls with that id at first. The cluster widens the pause
-//! when the vendor refuses other endpoints too.
+//! Endpoints appear in the cluster's log and dashboard, so they omit the query, and a segment that may be an
+//! id or a secret becomes `*`. If an id is not recognized, a pause covers only the calls with that id at
+//! first. The cluster widens the pause when the vendor refuses other endpoints too.
 
 use http::Method;
 
@@ -15,14 +15,16 @@ const METHOD_BYTES_MAX: usize = 16;
 
 const MODEL_BYTES_MAX: usize = 100;
 
-/// A longer path segment is treated as an id. Together with `SEGMENTS_MAX`, this keeps an endpoint within the 200 bytes that the
-/// cluster accepts.
+/// A longer path segment is treated as an id. Together with `SEGMENTS_MAX`, this keeps an endpoint within the
+/// 200 bytes that the cluster accepts.
 const SEGMENT_BYTES_MAX: usize = 24;
 
-/// A path segment with more digits than this is treated as an id. Segments such as `v62.0` and `oauth2` are not.
+/// A path segment with more digits than this is treated as an id. Segments such as `v62.0` and `oauth2` are
+/// not.
 const DIGITS_MAX: usize = 3;
 
-/// A path segment of at least this length that has both a digit and a capital letter is treated as a random id.
+/// A path segment of at least this length that has both a digit and a capital letter is treated as a random
+/// id.
 const RANDOM_BYTES_MIN: usize = 8;
 
 /// The endpoint of a call, such as `GET /contacts/*`.

@@ -1,4 +1,5 @@
-//! Reads what a `[[route]]` says about failures: its rules for errors, and where its responses list rejected records.
+//! Reads what a `[[route]]` says about failures: its rules for errors, and where its responses list rejected
+//! records.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use crate::{
     verdict::{RejectionRule, RejectionTest},
 };
 
-/// Reads the route's `error` rules, and `code_at`, which locates the error code in a response. `None` if there are no rules.
+/// Reads the route's `error` rules, and `code_at`, which locates the error code in a response. `None` if
+/// there are no rules.
 pub fn errors<'i>(reader: &mut Reader<'i>, route: &mut Section<'_, 'i>) -> Option<Arc<ErrorRules>> {
     let code_at = reader.zero_or_more(route, "code_at");
     let patterns = preset::errors(reader, route);
@@ -44,7 +46,8 @@ fn rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> RejectionR
     rule
 }
 
-/// Reads the `when` table, which tells rejected items from accepted items, as in `{ at = "/status", at_least = 400 }`.
+/// Reads the `when` table, which tells rejected items from accepted items, as in
+/// `{ at = "/status", at_least = 400 }`.
 fn rejection_test<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<RejectionTest> {
     if !section.has("at") {
         reader.reject(&section, "at", "is required: a JSON pointer such as \"/status\"");
@@ -57,7 +60,8 @@ fn rejection_test<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> 
     Some(RejectionTest { at: at?, is, is_not, at_least })
 }
 
-/// Reads a boolean, a string or a list of strings, because users write `is = false` as well as `is = ["false"]`.
+/// Reads a boolean, a string or a list of strings, because users write `is = false` as well as
+/// `is = ["false"]`.
 fn values<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Vec<String> {
     if section.has_boolean(key) {
         reader.boolean(section, key).iter().map(bool::to_string).collect()

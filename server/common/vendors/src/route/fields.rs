@@ -11,7 +11,8 @@ pub struct FieldsRule {
     paths: Vec<PathPattern>,
     /// The position of the object with the fields. Empty if that object is the body itself.
     pub at: Pointer,
-    /// Which value clears a field at the vendor: `null` if true, the empty string if false. `None` if the preset does not say.
+    /// Which value clears a field at the vendor: `null` if true, the empty string if false. `None` if the
+    /// preset does not say.
     pub clears_with_null: Option<bool>,
 }
 

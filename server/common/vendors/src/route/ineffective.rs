@@ -1,4 +1,5 @@
-//! Finds routes that no call can reach, `record_unless` values that are misspelt, and limits that no route leads to.
+//! Finds routes that no call can reach, `record_unless` values that are misspelt, and limits that no route
+//! leads to.
 //!
 //! These are warnings and not faults, because the rest of the file works.
 
@@ -10,8 +11,8 @@ use super::{PathPattern, Route, Routes, Variable, operation_matches};
 use crate::preset::Preset;
 
 impl Routes {
-    /// A warning for each path, `only_if` and `record_unless` that can have no effect. `origin_path` begins the path of every
-    /// call, and `preset` has the routes of the vendor's preset.
+    /// A warning for each path, `only_if` and `record_unless` that can have no effect. `origin_path` begins
+    /// the path of every call, and `preset` has the routes of the vendor's preset.
     pub fn warnings(&self, origin_path: &str, preset: &Routes) -> Vec<String> {
         // Routes also match the parts of a batch, whose paths need not begin with the origin's path.
         let has_batches = self.iter().chain(preset.iter()).any(|route| route.settings.batch == Some(true));
@@ -43,8 +44,9 @@ impl Routes {
     }
 }
 
-/// Whether the limit counts only operations that neither `routes` nor the preset's routes give to a call. The preset's own
-/// limits are exempt, because they may be meant for clients, which name their operations themselves.
+/// Whether the limit counts only operations that neither `routes` nor the preset's routes give to a call. The
+/// preset's own limits are exempt, because they may be meant for clients, which name their operations
+/// themselves.
 pub fn is_unrouted(limit: &Limit, routes: &[&Route], preset: Option<&Preset>) -> bool {
     let mut operations: Vec<String> = routes.iter().flat_map(|route| route.operations()).collect();
     // A call that matches no route has the empty operation.
@@ -64,7 +66,8 @@ pub fn is_unrouted(limit: &Limit, routes: &[&Route], preset: Option<&Preset>) ->
     !limit.operations.is_empty()
 }
 
-/// If the `earlier` routes take all calls that `route` matches at `path`, returns the line of one of those routes.
+/// If the `earlier` routes take all calls that `route` matches at `path`, returns the line of one of those
+/// routes.
 fn hiding_line(earlier: &[Route], route: &Route, path: &PathPattern) -> Option<usize> {
     let covering: Vec<&Route> = earlier.iter().filter(|other| covers(other, route, path)).collect();
     if let Some(other) = covering.iter().find(|other| other.methods.is_empty()) {
@@ -94,7 +97,8 @@ fn covers(earlier: &Route, later: &Route, path: &PathPattern) -> bool {
     second.is.iter().all(|value| first.accepts(value))
 }
 
-/// Describes each value of `record_unless` that no path captures, or that differs from a value of the preset by a typo.
+/// Describes each value of `record_unless` that no path captures, or that differs from a value of the preset
+/// by a typo.
 fn misspelt_record_unless(route: &Route, preset: &Routes) -> Vec<String> {
     let known: Vec<String> =
         preset.iter().flat_map(|other| &other.records_unless).map(ToString::to_string).collect();

@@ -11,8 +11,9 @@ pub const HEADERS: [&str; 3] = ["x-http-method-override", "x-http-method", "x-me
 
 const PARAMETERS: [&str; 2] = ["_method", "_HttpMethod"];
 
-/// Returns the method that a call asks for in an override header, or else in a parameter such as `?_method=DELETE`. Returns
-/// `None` if there is no valid override, or if it equals the request's own `method`.
+/// Returns the method that a call asks for in an override header, or else in a parameter such as
+/// `?_method=DELETE`. Returns `None` if there is no valid override, or if it equals the request's own
+/// `method`.
 pub fn of(method: &Method, header: Option<&str>, query: &str) -> Option<Method> {
     let name = match header {
         Some(header) => Cow::Borrowed(header),
@@ -32,7 +33,8 @@ fn in_query(query: &str) -> Option<Cow<'_, str>> {
 }
 
 impl Routes {
-    /// Like [`find`](Routes::find), but combines the matches for both methods. The overriding method takes precedence.
+    /// Like [`find`](Routes::find), but combines the matches for both methods. The overriding method takes
+    /// precedence.
     pub fn find_overridden(
         &self,
         method: &Method,

@@ -1,4 +1,5 @@
-//! Routes map an HTTP call to its operation, subject and cost. Both presets and the proxy's configuration have routes.
+//! Routes map an HTTP call to its operation, subject and cost. Both presets and the proxy's configuration
+//! have routes.
 //!
 //! Limits use the operation and the subject to select the calls that they count.
 //!
@@ -11,9 +12,11 @@
 //! subject = ["{body.channel}", "{query.channel}"]
 //! ```
 //!
-//! **Invariant:** a caller cannot invent an operation. A route's operations are all made from the file's own words.
+//! **Invariant:** a caller cannot invent an operation. A route's operations are all made from the file's own
+//! words.
 //!
-//! **Invariant:** spellings that a vendor may accept for one path match the same route (`path.rs`), so none escapes a limit.
+//! **Invariant:** spellings that a vendor may accept for one path match the same route (`path.rs`), so none
+//! escapes a limit.
 
 mod cost;
 pub mod endpoint;
@@ -92,8 +95,8 @@ pub struct Condition {
 
 /// The result of matching one call against routes. The default value specifies nothing.
 ///
-/// Matching sees only the method and the URL. The `Pending` fields keep what is known so far, and [`Match::subject`],
-/// [`Match::records`] and [`Match::price`] complete them from the body.
+/// Matching sees only the method and the URL. The `Pending` fields keep what is known so far, and
+/// [`Match::subject`], [`Match::records`] and [`Match::price`] complete them from the body.
 #[derive(Clone, Debug, Default)]
 pub struct Match {
     /// One of [`Route::operations`].
@@ -106,15 +109,16 @@ pub struct Match {
 }
 
 impl Routes {
-    /// Matches a call against the routes, and uses the first match. `path` and `query` are as they were sent, without the `?`.
+    /// Matches a call against the routes, and uses the first match. `path` and `query` are as they were sent,
+    /// without the `?`.
     pub fn find(&self, method: &Method, path: &str, query: &str) -> Match {
         if self.0.is_empty() {
             return Match::default();
         }
         let decoded = path::decode(path);
         let tolerant_split = path::segments(&decoded);
-        // Vendors differ on whether `/a%2Fb` is two segments (tolerant) or one (strict), so try both. `strict_split` is `None`
-        // if the path has no such separator.
+        // Vendors differ on whether `/a%2Fb` is two segments (tolerant) or one (strict), so try both.
+        // `strict_split` is `None` if the path has no such separator.
         let strict_segments = path::with_encoded_separators(path);
         let strict_split = strict_segments.as_ref().map(|all| path::normalise(all.iter().map(AsRef::as_ref)));
 
@@ -157,9 +161,11 @@ impl Route {
         self.methods.is_empty() || self.methods.iter().any(matches_method)
     }
 
-    /// Builds the match for a call whose method and path fit this route. Returns `None` if the call fails `only_if`.
+    /// Builds the match for a call whose method and path fit this route. Returns `None` if the call fails
+    /// `only_if`.
     fn apply(&self, captures: &Captures<'_>, query: &str) -> Option<Match> {
-        // The operation gets the value as `only_if.is` spells it, so that it never contains the caller's own text.
+        // The operation gets the value as `only_if.is` spells it, so that it never contains the caller's own
+        // text.
         let mut listed_spelling = None;
         if let Some(condition) = &self.only_if {
             let value = condition.value.find(captures, query)?;
@@ -197,7 +203,8 @@ impl Condition {
 }
 
 impl Match {
-    /// Fills the unspecified parts of this match from `base`. So a user's route that only caches keeps the preset's operation.
+    /// Fills the unspecified parts of this match from `base`. So a user's route that only caches keeps the
+    /// preset's operation.
     pub fn with_defaults_from(self, base: Match) -> Match {
         Match {
             operation: self.operation.or(base.operation),
@@ -221,8 +228,8 @@ impl Match {
             || is_priced_by_graphql_query
     }
 
-    /// What the call reserves: its cost on the limits without a dimension, and its amount of the route's dimension. `body` is
-    /// JSON or a form, and may be empty.
+    /// What the call reserves: its cost on the limits without a dimension, and its amount of the route's
+    /// dimension. `body` is JSON or a form, and may be empty.
     pub fn price(&self, body: &[u8]) -> (Option<u64>, Option<(String, u64)>) {
         let Settings { cost, amount, .. } = &self.settings;
         let Some(quantity) = &self.quantity else { return (*cost, amount.clone()) };
@@ -245,14 +252,14 @@ impl Match {
         self.quantity.is_some()
     }
 
-    /// The ids of the records that the call reads or writes, if the route knows them. `body` is `None` if it is too large to
-    /// read.
+    /// The ids of the records that the call reads or writes, if the route knows them. `body` is `None` if it
+    /// is too large to read.
     pub fn records(&self, body: Option<&[u8]>) -> Option<CallRecords> {
         self.records.as_ref()?.resolve(body)
     }
 
-    /// The call's subject as a valid label, if the route defines a subject. It is `unknown` if the call lacks the value. `body`
-    /// is JSON or a form, and may be empty.
+    /// The call's subject as a valid label, if the route defines a subject. It is `unknown` if the call lacks
+    /// the value. `body` is JSON or a form, and may be empty.
     pub fn subject(&self, body: &[u8]) -> Option<String> {
         self.subject.as_ref().map(|subject| subject.resolve(body))
     }

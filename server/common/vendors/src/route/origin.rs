@@ -73,7 +73,8 @@ impl FromStr for Origin {
             return Err(problem("must not have a query or a fragment"));
         }
 
-        // Take the path from the original text, because `uri` is in lower case. In `https://host/v2`, it follows the third slash.
+        // Take the path from the original text, because `uri` is in lower case. In `https://host/v2`, it
+        // follows the third slash.
         let path = text.splitn(4, '/').nth(3).unwrap_or_default().trim_end_matches('/');
         let path = if path.is_empty() { String::new() } else { format!("/{path}") };
         if path.split('/').skip(1).any(|segment| matches!(segment, "" | "." | ".."))

@@ -2,8 +2,8 @@
 //!
 //! A tenant is one customer's account at the vendor, such as `acme` in `https://acme.example.com`.
 //!
-//! **Invariant:** a tenant becomes exactly one DNS label below a domain that the operator has named. So a caller, who chooses the
-//! tenant, cannot choose the site.
+//! **Invariant:** a tenant becomes exactly one DNS label below a domain that the operator has named. So a
+//! caller, who chooses the tenant, cannot choose the site.
 
 use std::{fmt, str::FromStr};
 
@@ -46,7 +46,8 @@ impl OriginPattern {
         &self.base
     }
 
-    /// The label that `host` has in the tenant's place, which is empty for a fixed origin. `None` if the host does not match.
+    /// The label that `host` has in the tenant's place, which is empty for a fixed origin. `None` if the host
+    /// does not match.
     pub fn tenant_in<'h>(&self, host: &'h str) -> Option<&'h str> {
         let before_base = host.strip_suffix(self.base.host())?;
         if self.has_tenant {
@@ -124,7 +125,8 @@ fn is_dns_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-/// Whether a domain belongs to one owner. A top-level domain, a country's registry and the end of an IP address do not.
+/// Whether a domain belongs to one owner. A top-level domain, a country's registry and the end of an IP
+/// address do not.
 fn has_single_owner(domain: &str) -> bool {
     let labels: Vec<_> = domain.split('.').collect();
     let is_owned = match labels[..] {

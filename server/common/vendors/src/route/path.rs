@@ -1,23 +1,25 @@
 //! Matches paths as the most tolerant vendor would read them.
 //!
-//! Letter case, percent-encoding, empty segments, `.`, `..` and `;parameters` make no difference. A strict vendor responds with
-//! 404 to such a spelling, which wastes one permit. If a tolerant vendor accepted a spelling that no route matched, the call
-//! would escape its limit.
+//! Letter case, percent-encoding, empty segments, `.`, `..` and `;parameters` make no difference. A strict
+//! vendor responds with 404 to such a spelling, which wastes one permit. If a tolerant vendor accepted a
+//! spelling that no route matched, the call would escape its limit.
 //!
-//! Some vendors read `%2F` as a separator, and others as data in a segment. A pattern matches if it matches either reading.
+//! Some vendors read `%2F` as a separator, and others as data in a segment. A pattern matches if it matches
+//! either reading.
 
 use std::{borrow::Cow, fmt, str::FromStr};
 
 use percent_encoding::percent_decode_str;
 
-/// Stands for arbitrary text when patterns are compared. No literal contains it, so only a wildcard or a capture matches it.
+/// Stands for arbitrary text when patterns are compared. No literal contains it, so only a wildcard or a
+/// capture matches it.
 const ANY_TEXT: &str = "*";
 
 /// The name of each capture, with the path segment that it matched.
 pub(super) type Captures<'a> = Vec<(&'a str, &'a str)>;
 
-/// A path in which `*` stands for a segment or a part of one, `{name}` captures a segment, and `**` stands for any number of
-/// segments, also for none.
+/// A path in which `*` stands for a segment or a part of one, `{name}` captures a segment, and `**` stands
+/// for any number of segments, also for none.
 #[derive(Clone, Debug)]
 pub struct PathPattern {
     text: String,
@@ -38,13 +40,14 @@ pub(super) fn decode(path: &str) -> Cow<'_, str> {
     percent_decode_str(path).decode_utf8_lossy()
 }
 
-/// Splits and normalises a path after decoding, so that `a%2Fb` gives two segments. `with_encoded_separators` is the other reading.
+/// Splits and normalises a path after decoding, so that `a%2Fb` gives two segments. `with_encoded_separators`
+/// is the other reading.
 pub(super) fn segments(decoded: &str) -> Vec<&str> {
     normalise(decoded.split(['/', '\\']))
 }
 
-/// Splits a path before decoding it, so that `a%2Fb` stays one segment, `a/b`. Returns `None` if no segment contains a slash or
-/// backslash, because the order of the two steps then makes no difference.
+/// Splits a path before decoding it, so that `a%2Fb` stays one segment, `a/b`. Returns `None` if no segment
+/// contains a slash or backslash, because the order of the two steps then makes no difference.
 pub(super) fn with_encoded_separators(path: &str) -> Option<Vec<Cow<'_, str>>> {
     if !path.contains(['%', '\\']) {
         return None;

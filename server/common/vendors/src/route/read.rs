@@ -1,10 +1,10 @@
 //! Reads `[[route]]` tables, which give the calls that match a path their labels, cost and settings.
 //!
-//! A `Variable` names a value of a call: a captured path segment (`{id}`), a query parameter (`{query.page}`) or a field of the
-//! body (`{body.people}`). A `Template` is a text with at most one variable.
+//! A `Variable` names a value of a call: a captured path segment (`{id}`), a query parameter (`{query.page}`)
+//! or a field of the body (`{body.people}`). A `Template` is a text with at most one variable.
 //!
-//! A fault does not stop the reading: `reader.reject` records it, so that the user sees all faults at once. `reader.finish`
-//! reports the unknown keys of a table.
+//! A fault does not stop the reading: `reader.reject` records it, so that the user sees all faults at once.
+//! `reader.finish` reports the unknown keys of a table.
 
 use std::{str::FromStr, time::Duration};
 
@@ -111,7 +111,8 @@ fn read_settings<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> 
     }
 }
 
-/// Reads how a call states its number of items: `items` names a list to count, and `page_size` names a number.
+/// Reads how a call states its number of items: `items` names a list to count, and `page_size` names a
+/// number.
 fn read_quantity<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<Quantity> {
     let items = read_quantity_values(reader, section, "items");
     let page_size = read_quantity_values(reader, section, "page_size");
@@ -200,7 +201,8 @@ fn problems(route: &Route) -> Vec<(&'static str, String)> {
     problems
 }
 
-/// The fault of an operation with a variable whose values `only_if` does not list. The set of operations must be fixed.
+/// The fault of an operation with a variable whose values `only_if` does not list. The set of operations must
+/// be fixed.
 fn unbounded_operation(route: &Route) -> Option<String> {
     let variable = route.operation.as_ref()?.variable()?;
     if let Some(condition) = &route.only_if

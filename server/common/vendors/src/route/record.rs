@@ -1,8 +1,9 @@
 //! Finds the records that a call reads or writes, so that a write invalidates only their cached responses.
 //!
-//! This takes two steps. `PendingRecords::new` collects the ids in the URL when a route matches. `resolve` adds the ids in the
-//! body, and returns the final `CallRecords`. A route's `record_unless` lists parameters that change the meaning of the ids. If a
-//! call has such a parameter, its records count as unknown. For example, `?idProperty=email` turns an id into an address.
+//! This takes two steps. `PendingRecords::new` collects the ids in the URL when a route matches. `resolve`
+//! adds the ids in the body, and returns the final `CallRecords`. A route's `record_unless` lists parameters
+//! that change the meaning of the ids. If a call has such a parameter, its records count as unknown. For
+//! example, `?idProperty=email` turns an id into an address.
 
 use serde_json::Value;
 
@@ -13,7 +14,8 @@ use super::{Template, Variable, path::Captures};
 pub struct CallRecords {
     /// The route's `record` templates, filled in.
     pub ids: Vec<String>,
-    /// The raw values from the call, such as `7` for the id `contact/7`. A template without a variable adds no entry here.
+    /// The raw values from the call, such as `7` for the id `contact/7`. A template without a variable adds
+    /// no entry here.
     pub names: Vec<String>,
 }
 
@@ -28,7 +30,8 @@ impl CallRecords {
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingRecords {
     in_url: CallRecords,
-    /// Whether the path or the query has a parameter that `record_unless` lists. All other fields are then empty.
+    /// Whether the path or the query has a parameter that `record_unless` lists. All other fields are then
+    /// empty.
     are_unknown: bool,
     /// The route's `record` templates that take their id from the body.
     in_body: Vec<Template>,
@@ -63,8 +66,9 @@ impl PendingRecords {
         records
     }
 
-    /// Combines the records of a user's route (`self`) with those of the built-in route for the vendor (`base`). The user's ids
-    /// apply, but so does the built-in `record_unless`, because a user's route does not change what the vendor's ids mean.
+    /// Combines the records of a user's route (`self`) with those of the built-in route for the vendor
+    /// (`base`). The user's ids apply, but so does the built-in `record_unless`, because a user's route does
+    /// not change what the vendor's ids mean.
     pub fn with_defaults_from(mut self, base: PendingRecords) -> PendingRecords {
         if base.are_unknown {
             return base;
@@ -77,7 +81,8 @@ impl PendingRecords {
         !self.in_body.is_empty() || !self.unless_in_body.is_empty()
     }
 
-    /// The ids of the call's records. `None` if the call does not name them, or if its body is needed and cannot be read.
+    /// The ids of the call's records. `None` if the call does not name them, or if its body is needed and
+    /// cannot be read.
     pub fn resolve(&self, body: Option<&[u8]>) -> Option<CallRecords> {
         let mut records = self.in_url.clone();
         if self.needs_body() {
@@ -86,7 +91,8 @@ impl PendingRecords {
         (!records.ids.is_empty()).then_some(records)
     }
 
-    /// Adds the ids in the body. Returns `None` if the body is not JSON, has a `record_unless` field, or has an invalid id.
+    /// Adds the ids in the body. Returns `None` if the body is not JSON, has a `record_unless` field, or has
+    /// an invalid id.
     fn with_ids_from_body(&self, mut records: CallRecords, body: &[u8]) -> Option<CallRecords> {
         let document: Value =
             if body.is_empty() { Value::Null } else { serde_json::from_slice(body).ok()? };
@@ -117,7 +123,8 @@ fn body_path(variable: &Variable) -> Option<&str> {
     }
 }
 
-/// The values at a path such as `inputs.id`. A list stands for all its items, and names match in any letter case.
+/// The values at a path such as `inputs.id`. A list stands for all its items, and names match in any letter
+/// case.
 pub(super) fn values_at<'v>(value: &'v Value, path: &str) -> Vec<&'v Value> {
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {

@@ -1,4 +1,5 @@
-//! The settings that a route gives to its calls, such as their cost, their caching, and whether they may be repeated.
+//! The settings that a route gives to its calls, such as their cost, their caching, and whether they may be
+//! repeated.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +9,8 @@ use tollgate_proto::v1::Priority;
 use super::cost::StatedCost;
 use crate::{ErrorRules, Pointer, json, verdict::RejectionRule};
 
-/// The settings that a route gives to all its calls. `None` means that the route does not specify the setting.
+/// The settings that a route gives to all its calls. `None` means that the route does not specify the
+/// setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The cost on limits without a dimension.
@@ -33,28 +35,32 @@ pub struct Settings {
     pub shared: Option<bool>,
     /// Whether a call changes nothing at the vendor, whatever its method.
     pub read_only: Option<bool>,
-    /// Whether a call may be repeated, whatever its method. Without `read_only`, it also says whether a POST or a GET only reads.
+    /// Whether a call may be repeated, whatever its method. Without `read_only`, it also says whether a POST
+    /// or a GET only reads.
     pub idempotent: Option<bool>,
     /// The rules for errors, which come before those of the preset.
     pub errors: Option<Arc<ErrorRules>>,
-    /// A response with this status is a success unless a rule matches, whatever its body or its redirect suggests.
+    /// A response with this status is a success unless a rule matches, whatever its body or its redirect
+    /// suggests.
     pub success_status: Option<u16>,
     /// Where responses list rejected records.
     pub rejected: Option<Arc<[RejectionRule]>>,
     /// The preset whose `[usage]` table says how responses report LLM tokens.
     pub usage: Option<String>,
-    /// For calls that report no tokens: the preset whose `[usage]` table says where they name their LLM model.
+    /// For calls that report no tokens: the preset whose `[usage]` table says where they name their LLM
+    /// model.
     pub model: Option<String>,
     /// The vendor counts a call's bound on its output, even if the model writes less.
     pub counts_max_output: Option<bool>,
     /// A complete response that reports no LLM tokens has used none.
     pub usage_optional: Option<bool>,
-    /// The number of items that one `cost` pays for. With `cost = 1` and `per = 100`, a call with 250 items costs 3.
+    /// The number of items that one `cost` pays for. With `cost = 1` and `per = 100`, a call with 250 items
+    /// costs 3.
     pub per: Option<u64>,
     /// Where responses state the real cost.
     pub stated_cost: Option<StatedCost>,
-    /// Where a response states the vendor's estimate of a GraphQL query's cost. Later queries of the same shape reserve that
-    /// much.
+    /// Where a response states the vendor's estimate of a GraphQL query's cost. Later queries of the same
+    /// shape reserve that much.
     pub reserve_at: Option<Pointer>,
     /// Whether calls are batches, of which each part counts by itself.
     pub batch: Option<bool>,
@@ -81,7 +87,8 @@ impl Settings {
         }
     }
 
-    /// Whether a call may be repeated, or `None` if the route does not say. `read_only = true` makes this true by default.
+    /// Whether a call may be repeated, or `None` if the route does not say. `read_only = true` makes this
+    /// true by default.
     pub fn is_idempotent(&self) -> Option<bool> {
         match (self.idempotent, self.read_only) {
             (None, Some(true)) => Some(true),
@@ -106,7 +113,8 @@ impl Settings {
         self.read_only == Some(true) && self.idempotent == Some(false)
     }
 
-    /// The cost of this many items: in the route's dimension if it has one, and otherwise on the limits without a dimension.
+    /// The cost of this many items: in the route's dimension if it has one, and otherwise on the limits
+    /// without a dimension.
     pub fn cost_of(&self, items: u64) -> u64 {
         let cost_per_group = self.amount.as_ref().map(|(_, amount)| *amount).or(self.cost).unwrap_or(1);
         let items_per_group = self.per.unwrap_or(1).max(1);

@@ -1,7 +1,7 @@
 //! Finds the subject of a call, which may be in a body that has not been read yet.
 //!
-//! The subject is the key by which per-subject limits count, such as a Slack channel. A route lists templates for it, and the
-//! first template for which the call has a value wins.
+//! The subject is the key by which per-subject limits count, such as a Slack channel. A route lists templates
+//! for it, and the first template for which the call has a value wins.
 
 use serde_json::Value;
 use tollgate_model::Label;
@@ -11,7 +11,8 @@ use super::{Template, Variable, path::Captures, template::form_field};
 /// Larger bodies are not parsed. A Slack message of 40,000 characters fits, even if each is escaped.
 pub const BODY_BYTES_MAX: usize = 256 << 10;
 
-/// The subject for calls whose subject cannot be found. Per-subject limits would refuse a request without a subject.
+/// The subject for calls whose subject cannot be found. Per-subject limits would refuse a request without a
+/// subject.
 pub const UNKNOWN_SUBJECT: &str = "unknown";
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -26,7 +27,8 @@ pub(super) struct PendingSubject {
 }
 
 impl PendingSubject {
-    /// Goes through the templates until one gives a subject without the body, and keeps the body templates that come before it.
+    /// Goes through the templates until one gives a subject without the body, and keeps the body templates
+    /// that come before it.
     pub fn new(templates: &[Template], captures: &Captures<'_>, query: &str) -> PendingSubject {
         let mut subject = PendingSubject { in_body: Vec::new(), fallback: None };
         for template in templates {
@@ -74,7 +76,8 @@ fn body_field(body: &[u8], name: &str) -> Option<String> {
     }
 }
 
-/// Builds the subject's label. Email addresses are lower-cased because they ignore case, but other ids may be case-sensitive.
+/// Builds the subject's label. Email addresses are lower-cased because they ignore case, but other ids may be
+/// case-sensitive.
 fn label(template: &Template, value: &str) -> Option<String> {
     let value = value.trim();
     if value.is_empty() {

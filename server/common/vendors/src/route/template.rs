@@ -19,8 +19,8 @@ pub enum Variable {
     Path(String),
     /// `{query.name}`: a query parameter.
     Query(String),
-    /// `{body.name}`: a top-level field of a JSON or form body. Records, quantities and merge keys also accept a path in JSON,
-    /// such as `{body.inputs.id}`.
+    /// `{body.name}`: a top-level field of a JSON or form body. Records, quantities and merge keys also
+    /// accept a path in JSON, such as `{body.inputs.id}`.
     Body(String),
 }
 
@@ -64,7 +64,8 @@ impl FromStr for Template {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Template, String> {
-        // Everything from the first brace to the last must be one variable, so a stray brace or a second variable is an error.
+        // Everything from the first brace to the last must be one variable, so a stray brace or a second
+        // variable is an error.
         let (Some(start), Some(end)) = (text.find(['{', '}']), text.rfind(['{', '}'])) else {
             return Ok(Template { prefix: text.to_owned(), variable: None, suffix: String::new() });
         };

@@ -1,13 +1,16 @@
-//! Finds routes whose `cache` or `skip_repeats` can have no effect, by trying examples of the calls that they match.
+//! Finds routes whose `cache` or `skip_repeats` can have no effect, by trying examples of the calls that they
+//! match.
 //!
-//! Only the first matching route applies to a call, so an earlier route can shadow a later route. Throughout this file, `preset`
-//! holds the routes of the vendor's preset, which supply the settings that the user's route leaves out.
+//! Only the first matching route applies to a call, so an earlier route can shadow a later route. Throughout
+//! this file, `preset` holds the routes of the vendor's preset, which supply the settings that the user's
+//! route leaves out.
 
 use http::Method;
 
 use super::{Route, Routes};
 
-/// The methods to which `skip_repeats` applies. That setting skips a write that equals the last write to the same record.
+/// The methods to which `skip_repeats` applies. That setting skips a write that equals the last write to the
+/// same record.
 const SKIPPABLE_METHODS: [Method; 2] = [Method::PUT, Method::PATCH];
 
 impl Routes {
@@ -16,8 +19,8 @@ impl Routes {
         self.iter().filter_map(|route| Some((route.line, self.why_useless(route, preset)?))).collect()
     }
 
-    /// The line of each route whose `skip_repeats` can have no effect: neither the route nor the preset has a PUT or PATCH with a
-    /// `record`, or an earlier route gets its calls.
+    /// The line of each route whose `skip_repeats` can have no effect: neither the route nor the preset has a
+    /// PUT or PATCH with a `record`, or an earlier route gets its calls.
     pub fn useless_skips(&self, preset: &Routes) -> Vec<usize> {
         let mut lines = Vec::new();
         for route in self.iter() {
@@ -41,13 +44,14 @@ impl Routes {
         earlier.any(|other| other.only_if.is_none() && other.allows(method) && other.matches_path(path))
     }
 
-    /// Explains why the route's cache settings have no effect. Returns `None` if they work, or if the route has none.
+    /// Explains why the route's cache settings have no effect. Returns `None` if they work, or if the route
+    /// has none.
     fn why_useless(&self, route: &Route, preset: &Routes) -> Option<&'static str> {
         if route.settings.cache.is_none_or(|time| time.is_zero()) {
             return route.settings.cache_misses.map(|_| "`cache_misses` needs `cache`");
         }
-        // Collect example paths that the route matches. Include the preset's paths, because a broad pattern such as `/**` may
-        // cover a POST that only the preset marks as a read.
+        // Collect example paths that the route matches. Include the preset's paths, because a broad pattern
+        // such as `/**` may cover a POST that only the preset marks as a read.
         let patterns = route.paths.iter().chain(preset.iter().flat_map(|preset_route| &preset_route.paths));
         let examples: Vec<_> =
             patterns.map(|pattern| pattern.example()).filter(|path| route.matches_path(path)).collect();

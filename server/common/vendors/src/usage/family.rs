@@ -1,5 +1,5 @@
-//! Maps the name of an LLM model to its family: the models that share the vendor's limits. A family's name is a valid segment of
-//! a resource's name.
+//! Maps the name of an LLM model to its family: the models that share the vendor's limits. A family's name is
+//! a valid segment of a resource's name.
 //!
 //! For example, the pattern `{name}-####` puts `small-2024` and `small-2025` into the family `small`.
 
@@ -26,7 +26,8 @@ pub struct FamilyRule {
     pub name: Option<String>,
 }
 
-/// A pattern of whole names. `*` matches any text, `#` matches a digit, and `{name}` matches the shortest text that fits.
+/// A pattern of whole names. `*` matches any text, `#` matches a digit, and `{name}` matches the shortest
+/// text that fits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModelPattern {
     /// The pattern before `{name}`, or all of it if it has no such placeholder.
@@ -35,8 +36,8 @@ pub struct ModelPattern {
     after: Option<String>,
 }
 
-/// The family of `model`. Each rule applies in turn to the result of the rules before it. Characters that a resource's name
-/// cannot have become `-`.
+/// The family of `model`. Each rule applies in turn to the result of the rules before it. Characters that a
+/// resource's name cannot have become `-`.
 pub fn family_of(rules: &[FamilyRule], model: &str) -> String {
     let ascii = model
         .chars()
@@ -67,8 +68,8 @@ impl ModelPattern {
         self.after.is_some()
     }
 
-    /// Matches the ASCII text `model`, and returns the part that `{name}` stands for. A matching pattern without `{name}` returns
-    /// all of `model`.
+    /// Matches the ASCII text `model`, and returns the part that `{name}` stands for. A matching pattern
+    /// without `{name}` returns all of `model`.
     fn find<'m>(&self, model: &'m str) -> Option<&'m str> {
         let Some(after) = &self.after else { return matches(&self.before, model).then_some(model) };
         for start in 0..model.len() {

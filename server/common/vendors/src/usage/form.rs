@@ -9,8 +9,8 @@ pub struct UsageForm {
     pub at: Vec<Pointer>,
     /// The object in an early event of a stream that states the input, but not yet the output.
     pub start_at: Option<Pointer>,
-    /// The fields to add up for the input tokens, as alternatives. `[["a", "b"], ["c"]]` means a + b if the response has either
-    /// field, and otherwise c.
+    /// The fields to add up for the input tokens, as alternatives. `[["a", "b"], ["c"]]` means a + b if the
+    /// response has either field, and otherwise c.
     pub input: Vec<Vec<String>>,
     /// Like `input`, for the output.
     pub output: Vec<Vec<String>>,
@@ -20,7 +20,8 @@ pub struct UsageForm {
     pub steps: Option<String>,
     /// The positions of the response's id.
     pub id_at: Vec<Pointer>,
-    /// The positions of the model's text in a stream's event. The output is estimated from this text if the stream has no counts.
+    /// The positions of the model's text in a stream's event. The output is estimated from this text if the
+    /// stream has no counts.
     pub text_at: Vec<Pointer>,
     /// How to estimate a request.
     pub request: RequestForm,
@@ -33,7 +34,8 @@ impl UsageForm {
     }
 }
 
-/// Where a vendor's requests have the values that decide their cost: the `[usage.request]` table of its preset.
+/// Where a vendor's requests have the values that decide their cost: the `[usage.request]` table of its
+/// preset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestForm {
     /// The position of the model's name.

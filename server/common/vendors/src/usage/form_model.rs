@@ -1,4 +1,5 @@
-//! Finds the name of the LLM model in a streaming `multipart/form-data` body, such as an upload of audio to transcribe.
+//! Finds the name of the LLM model in a streaming `multipart/form-data` body, such as an upload of audio to
+//! transcribe.
 
 use super::form::RequestForm;
 
@@ -12,8 +13,8 @@ const DISPOSITION: &[u8] = b"content-disposition:";
 pub struct FormModel {
     /// The name of the model's field.
     field: Option<String>,
-    /// The boundary line before the first field. Until that field, each line with `--` is a candidate, because a preamble may
-    /// come first.
+    /// The boundary line before the first field. Until that field, each line with `--` is a candidate,
+    /// because a preamble may come first.
     boundary: Vec<u8>,
     /// Whether the first field has begun. From then on, `boundary` is fixed.
     is_past_preamble: bool,
@@ -23,7 +24,8 @@ pub struct FormModel {
     model: Option<String>,
 }
 
-/// The parser's state: whether the next line is a header or a value, and whether it belongs to the model's field.
+/// The parser's state: whether the next line is a header or a value, and whether it belongs to the model's
+/// field.
 #[derive(Clone, Copy)]
 enum Section {
     Headers,
@@ -33,8 +35,8 @@ enum Section {
 }
 
 impl FormModel {
-    /// A reader for one body. `request` says where a JSON body names the model, such as `/model`. The multipart field has
-    /// the same name.
+    /// A reader for one body. `request` says where a JSON body names the model, such as `/model`. The
+    /// multipart field has the same name.
     pub fn new(request: &RequestForm) -> FormModel {
         let field =
             request.model_at.as_ref().map(|pointer| pointer.to_string().trim_start_matches('/').to_owned());

@@ -32,7 +32,8 @@ pub struct Tokens {
 pub struct Tally {
     /// The latest value of each field.
     counts: Map<String, Value>,
-    /// Whether counts were found at `UsageForm::at`. The early counts at `start_at` do not include the output yet.
+    /// Whether counts were found at `UsageForm::at`. The early counts at `start_at` do not include the output
+    /// yet.
     has_output: bool,
     /// The bytes of text in all events.
     text_bytes: u64,
@@ -88,7 +89,8 @@ impl Tally {
         has_counts
     }
 
-    /// The output, estimated from a stream's text. An event has at least one token. `None` if there was no text.
+    /// The output, estimated from a stream's text. An event has at least one token. `None` if there was no
+    /// text.
     pub fn output_by_text(&self) -> Option<u64> {
         let tokens = self.text_bytes.div_ceil(TEXT_BYTES_PER_TOKEN).max(self.text_events);
         if tokens == 0 { None } else { Some(tokens) }
@@ -123,7 +125,8 @@ impl Tally {
     }
 }
 
-/// Adds up the fields of the first alternative of which `counts` has any field. `UsageForm::input` has an example.
+/// Adds up the fields of the first alternative of which `counts` has any field. `UsageForm::input` has an
+/// example.
 fn first_sum(counts: &Map<String, Value>, alternatives: &[Vec<String>]) -> Option<u64> {
     for names in alternatives {
         let terms = names.iter().filter_map(|name| counts.get(name)?.as_u64());

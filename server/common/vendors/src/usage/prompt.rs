@@ -1,17 +1,18 @@
-//! The size of an LLM prompt, and the first guess at its tokens. The proxy corrects that guess by what similar prompts have cost.
-//! `prompt_reader.rs` builds a [`Prompt`] from a request body.
+//! The size of an LLM prompt, and the first guess at its tokens. The proxy corrects that guess by what
+//! similar prompts have cost. `prompt_reader.rs` builds a [`Prompt`] from a request body.
 
 /// The usual size of a token of English text.
 pub(super) const TEXT_BYTES_PER_TOKEN: u64 = 4;
 
-/// The first guess for all documents, audio and video of one prompt is at most this, so that a wild guess cannot block other
-/// calls.
+/// The first guess for all documents, audio and video of one prompt is at most this, so that a wild guess
+/// cannot block other calls.
 const FILE_TOKENS_GUESSED_MAX: u64 = 50_000;
 
 /// The first guess for an earlier response that a prompt continues, if its tokens are unknown.
 const PREVIOUS_TOKENS: u64 = 10_000;
 
-/// A bit set of the kinds of input that a prompt has besides text. Prompts count as similar only if their sets are equal.
+/// A bit set of the kinds of input that a prompt has besides text. Prompts count as similar only if their
+/// sets are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Inputs(u8);
 
@@ -41,8 +42,8 @@ pub struct Prompt {
     pub is_background: bool,
     /// The forms of input that the prompt has besides text.
     pub inputs: Inputs,
-    /// The hash and the length of each long string, to recognise it in later prompts. Empty unless the prompt uses the vendor's
-    /// cache.
+    /// The hash and the length of each long string, to recognise it in later prompts. Empty unless the prompt
+    /// uses the vendor's cache.
     pub blocks: Vec<(u64, u64)>,
     pub(super) max_output: Option<u64>,
     pub(super) choices: Option<u64>,
@@ -65,7 +66,8 @@ impl Prompt {
         self.item_tokens = self.item_tokens.saturating_add(tokens.unwrap_or(PREVIOUS_TOKENS));
     }
 
-    /// A measure that grows in proportion to the input tokens of prompts with the same [`Inputs`]. At least 1.
+    /// A measure that grows in proportion to the input tokens of prompts with the same [`Inputs`]. At
+    /// least 1.
     pub fn size(&self) -> u64 {
         self.text_bytes
             .div_ceil(TEXT_BYTES_PER_TOKEN)
@@ -79,8 +81,8 @@ impl Prompt {
         self.size() - file_tokens_over_cap
     }
 
-    /// Estimates the tokens that are not in the vendor's prompt cache, by scaling the first guess by the fraction of bytes in
-    /// uncached blocks. `is_cached` receives the hash of each block.
+    /// Estimates the tokens that are not in the vendor's prompt cache, by scaling the first guess by the
+    /// fraction of bytes in uncached blocks. `is_cached` receives the hash of each block.
     pub fn uncached(&self, mut is_cached: impl FnMut(u64) -> bool) -> u64 {
         let block_bytes: u64 = self.blocks.iter().map(|(_, bytes)| bytes).sum();
         let uncached_bytes: u64 =

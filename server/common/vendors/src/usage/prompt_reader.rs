@@ -1,8 +1,8 @@
-//! Measures a prompt while its body streams. An attachment counts by its kind, because the length of its base64 says little about
-//! its LLM tokens.
+//! Measures a prompt while its body streams. An attachment counts by its kind, because the length of its
+//! base64 says little about its LLM tokens.
 //!
-//! [`PromptReader`] feeds the body to a JSON scanner. `PromptBuilder` classifies each value as a setting, text or an attachment, and
-//! adds it to the [`Prompt`].
+//! [`PromptReader`] feeds the body to a JSON scanner. `PromptBuilder` classifies each value as a setting,
+//! text or an attachment, and adds it to the [`Prompt`].
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -19,8 +19,8 @@ use crate::json::{Pointer, ScannedValue, Scanner, Step, Visitor};
 const DOCUMENT_BYTES_PER_TOKEN: u64 = 40;
 const VIDEO_BYTES_PER_TOKEN: u64 = 1_000;
 
-/// Each reference to stored input counts as one image, up to this many. Search results in a conversation can look like
-/// references.
+/// Each reference to stored input counts as one image, up to this many. Search results in a conversation can
+/// look like references.
 const REFERENCES_MAX: u64 = 8;
 
 /// A shorter string is never taken for an attachment.
@@ -29,8 +29,8 @@ const ATTACHMENT_BYTES_MIN: u64 = 200;
 /// How PNG and JPEG files begin in base64.
 const IMAGE_STARTS: [&[u8]; 2] = [b"iVBORw0KGgo", b"/9j/"];
 
-/// The maximum number of [`Prompt::blocks`]. A block is the hash and the length of a string of at least `ATTACHMENT_BYTES_MIN`
-/// bytes, by which the string is recognised in later prompts.
+/// The maximum number of [`Prompt::blocks`]. A block is the hash and the length of a string of at least
+/// `ATTACHMENT_BYTES_MIN` bytes, by which the string is recognised in later prompts.
 const BLOCKS_MAX: usize = 1_000;
 
 /// Reads a request body piece by piece, with bounded memory.
@@ -60,8 +60,8 @@ impl BodyFormat {
 }
 
 impl PromptReader {
-    /// A reader for one body. `form` is the `[usage]` table of the vendor's preset, which says where a request has its settings
-    /// and attachments.
+    /// A reader for one body. `form` is the `[usage]` table of the vendor's preset, which says where a
+    /// request has its settings and attachments.
     pub fn new(form: Arc<UsageForm>) -> PromptReader {
         let builder = PromptBuilder {
             form,
@@ -199,7 +199,8 @@ impl PromptBuilder {
         self.add(Input::Text, bytes);
     }
 
-    /// Counts the pending attachment, if any. A media type in the same JSON object overrides the guessed kind.
+    /// Counts the pending attachment, if any. A media type in the same JSON object overrides the guessed
+    /// kind.
     fn end_attachment(&mut self) {
         let Some(attachment) = self.attachment.take() else { return };
         let kind = match self.media_type {
@@ -285,7 +286,8 @@ fn data_url_kind(start: &[u8]) -> Option<Input> {
     is_base64.then(|| kind_of(rest).unwrap_or(Input::Document))
 }
 
-/// Guesses an attachment's kind from the name of its field, such as `input_audio`, or else from its first bytes.
+/// Guesses an attachment's kind from the name of its field, such as `input_audio`, or else from its first
+/// bytes.
 fn guess_kind(path: &[Step], start: &[u8]) -> Input {
     let by_name =
         field_and_parent(path).flat_map(|name| name.split('_')).find_map(|word| kind_of(word.as_bytes()));

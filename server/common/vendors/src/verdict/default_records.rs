@@ -1,9 +1,10 @@
 //! Finds rejected records in the usual forms of batch responses, for routes without a rule.
 //!
-//! A response either has a result for each record, as in `[{"success": true}, {"success": false}]`, or totals, as in
-//! `{"created": 8, "failed": 2}`.
+//! A response either has a result for each record, as in `[{"success": true}, {"success": false}]`, or
+//! totals, as in `{"created": 8, "failed": 2}`.
 //!
-//! An [`Envelope`] holds the fields of one JSON object, and ignores case and separators: `failedcount` finds `failed_count`.
+//! An [`Envelope`] holds the fields of one JSON object, and ignores case and separators: `failedcount` finds
+//! `failed_count`.
 
 use memchr::memmem;
 use serde_json::Value;
@@ -53,7 +54,8 @@ pub(super) fn find(status: u16, body: &[u8]) -> Option<Records> {
         Some(records) if records.accepted > 0 => None,
         // A 207 implies failures, so it counts as a success only if each item states its success.
         _ if is_multi_status => {
-            // `hides_accepted` says that the vendor may have accepted records that the response does not list.
+            // `hides_accepted` says that the vendor may have accepted records that the response does not
+            // list.
             let mut records = Records { hides_accepted: true, ..Records::default() };
             records.reject(1, || vec!["status 207".to_owned()]);
             Some(records)
@@ -73,7 +75,8 @@ fn count_in_body(status: u16, body: &[u8]) -> Option<Records> {
     count_in_json(status, &json::parse(body)?)
 }
 
-/// Counts the records in a JSON body. Returns `None` if none is rejected, but an item does not state its success either.
+/// Counts the records in a JSON body. Returns `None` if none is rejected, but an item does not state its
+/// success either.
 fn count_in_json(status: u16, document: &Value) -> Option<Records> {
     let top_level = Envelope::new(document);
     let items = match result_list(document, &top_level) {
@@ -95,7 +98,8 @@ fn result_list<'v>(document: &'v Value, top_level: &Envelope<'v>) -> Option<&'v 
     document.as_array().or_else(|| RESULT_FIELDS.iter().find_map(|name| top_level.get(name).as_array()))
 }
 
-/// Reads the fields that list or count the accepted and the rejected records. Returns `None` if they show no rejection.
+/// Reads the fields that list or count the accepted and the rejected records. Returns `None` if they show no
+/// rejection.
 fn count_totals(status: u16, top_level: &Envelope<'_>, accepted_items: u64) -> Option<Records> {
     let accepted = ACCEPTED_FIELDS
         .iter()
@@ -133,7 +137,8 @@ fn rejected_field<'v>(top_level: &Envelope<'v>, errors_are_records: bool) -> Opt
     candidates.into_iter().find(|value| count(value) > 0)
 }
 
-/// Counts the accepted and rejected items. Also returns whether every accepted item explicitly states its success.
+/// Counts the accepted and rejected items. Also returns whether every accepted item explicitly states its
+/// success.
 fn count_items(items: &[Value], is_multi_status: bool) -> (Records, bool) {
     let mut records = Records::default();
     let mut all_report_success = true;
@@ -171,7 +176,8 @@ fn reports_failure(item: &Envelope<'_>) -> bool {
         || ["error", "errors", "errorcode"].iter().any(|name| envelope::is_error(item.get(name)))
 }
 
-/// Counts WebDAV's `<status>HTTP/1.1 200 OK</status>` elements in a 207, and otherwise SOAP's `<success>true</success>`.
+/// Counts WebDAV's `<status>HTTP/1.1 200 OK</status>` elements in a 207, and otherwise SOAP's
+/// `<success>true</success>`.
 fn count_in_xml(body: &[u8], is_multi_status: bool) -> Records {
     let occurrences =
         |texts: &[&str]| texts.iter().map(|text| memmem::find_iter(body, text).count() as u64).sum();

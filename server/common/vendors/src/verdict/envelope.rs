@@ -1,7 +1,9 @@
-//! Reads the fields with which JSON APIs commonly wrap a result or an error, such as `ok`, `status`, `error` and `data`.
+//! Reads the fields with which JSON APIs commonly wrap a result or an error, such as `ok`, `status`, `error`
+//! and `data`.
 //!
-//! For example, `{"ok": false, "error_code": 7}` is flagged as failed, has an error, and has no results. `hidden_error.rs` uses
-//! these tests to judge a whole response, and `default_records.rs` to judge each record of a batch.
+//! For example, `{"ok": false, "error_code": 7}` is flagged as failed, has an error, and has no results.
+//! `hidden_error.rs` uses these tests to judge a whole response, and `default_records.rs` to judge each
+//! record of a batch.
 
 use serde_json::Value;
 
@@ -11,7 +13,8 @@ use crate::json;
 /// A larger response to a write has results, and is not searched for errors unless its route has a rule.
 pub(super) const WRITE_BYTES_MAX: usize = 1 << 20;
 
-/// The fields that an error may have, besides those whose names begin with `err`. Any other field with a value is a result.
+/// The fields that an error may have, besides those whose names begin with `err`. Any other field with a
+/// value is a result.
 const DESCRIPTIVE_FIELDS: [&str; 24] = [
     "category",
     "code",
@@ -60,7 +63,8 @@ impl<'v> Envelope<'v> {
         )
     }
 
-    /// The value of a field, or null. `name` is in lower case without separators, so `errorcode` finds `error_code`.
+    /// The value of a field, or null. `name` is in lower case without separators, so `errorcode` finds
+    /// `error_code`.
     pub fn get(&self, name: &str) -> &'v Value {
         self.0.iter().find(|(field_name, _)| field_name == name).map_or(&Value::Null, |(_, value)| value)
     }
@@ -72,7 +76,8 @@ impl<'v> Envelope<'v> {
                 return true;
             }
         }
-        // In the JSend format, the status `fail` has its details in `data`. With an id, it may be the state of a record.
+        // In the JSend format, the status `fail` has its details in `data`. With an id, it may be the state
+        // of a record.
         self.field_is_one_of("status", &["fail"]) && self.get("id").is_null()
     }
 
@@ -87,7 +92,8 @@ impl<'v> Envelope<'v> {
         self.get(name).as_str().is_some_and(|text| words.iter().any(|word| word.eq_ignore_ascii_case(text)))
     }
 
-    /// Whether a status field reports a failure. For a read, `failed` does not count, because it may be the state of a job.
+    /// Whether a status field reports a failure. For a read, `failed` does not count, because it may be the
+    /// state of a job.
     pub fn has_failed_status(&self, may_write: bool) -> bool {
         let words = if may_write { &FAILURE_WORDS[..] } else { &["error"] };
         self.field_is_one_of("status", words)
@@ -96,8 +102,9 @@ impl<'v> Envelope<'v> {
             || self.get("code").as_u64().is_some_and(|code| (400..600).contains(&code))
     }
 
-    /// Whether the response has results. `expects_errors` means that the vendor's preset knows errors with the response's HTTP
-    /// status. Then only the usual result fields count, because such errors have extra fields.
+    /// Whether the response has results. `expects_errors` means that the vendor's preset knows errors with
+    /// the response's HTTP status. Then only the usual result fields count, because such errors have extra
+    /// fields.
     pub fn has_results(&self, expects_errors: bool) -> bool {
         let is_result = |name: &str| match name {
             "result" => !self.field_is_one_of("result", &FAILURE_WORDS),
@@ -109,7 +116,8 @@ impl<'v> Envelope<'v> {
     }
 }
 
-/// Whether an error field reports an error. Some APIs send the field with each success, either empty or with the code 0.
+/// Whether an error field reports an error. Some APIs send the field with each success, either empty or with
+/// the code 0.
 pub(super) fn is_error(error: &Value) -> bool {
     match error {
         Value::Object(fields) => {
@@ -145,8 +153,8 @@ pub(super) fn is_graphql(top_level: &Envelope<'_>) -> bool {
     top_level.get("errors").as_array().is_some_and(|errors| errors.iter().all(is_graphql_error))
 }
 
-/// Whether any string in the body begins like the name or value of a failure field. This quick test avoids parsing most
-/// responses.
+/// Whether any string in the body begins like the name or value of a failure field. This quick test avoids
+/// parsing most responses.
 pub(super) fn may_report_failure(body: &[u8]) -> bool {
     memchr::memchr_iter(b'"', body).any(|quote| {
         let text = &body[quote + 1..];

@@ -1,11 +1,13 @@
-//! Finds the errors that many APIs report with a successful status: `"ok": false`, `"error"`, GraphQL's `"errors"`, a SOAP fault,
-//! or a web page in place of a result.
+//! Finds the errors that many APIs report with a successful status: `"ok": false`, `"error"`, GraphQL's
+//! `"errors"`, a SOAP fault, or a web page in place of a result.
 //!
-//! A JSON body is judged in three steps: whether it reports a failure, how much of the call has failed, and why. For example,
-//! `{"ok": false, "error": "ratelimited"}` has a failure flag and no results, so the whole call has failed, because of a limit.
+//! A JSON body is judged in three steps: whether it reports a failure, how much of the call has failed, and
+//! why. For example, `{"ok": false, "error": "ratelimited"}` has a failure flag and no results, so the whole
+//! call has failed, because of a limit.
 //!
-//! A *failure flag* is a field such as `"ok": false`. *Results* are top-level fields with data, such as `id` or `data`, as opposed
-//! to fields that describe an error. The `Verdict` says whether the vendor has performed the call, and what caused a failure.
+//! A *failure flag* is a field such as `"ok": false`. *Results* are top-level fields with data, such as `id`
+//! or `data`, as opposed to fields that describe an error. The `Verdict` says whether the vendor has
+//! performed the call, and what caused a failure.
 
 use memchr::memmem;
 use serde_json::Value;
@@ -85,7 +87,8 @@ impl JsonResponse<'_> {
         {
             return Verdict::new(Performed::Partly, Cause::Call);
         }
-        // Results, or a status such as 201 or 202, suggest that the vendor has done something in spite of the error.
+        // Results, or a status such as 201 or 202, suggest that the vendor has done something in spite of the
+        // error.
         let may_have_had_effect = self.has_results || self.status != 200;
         if may_have_had_effect || !self.is_error_about_whole_call() {
             return Verdict::new(Performed::Unknown, Cause::Call);
@@ -106,7 +109,8 @@ impl JsonResponse<'_> {
             || wording::rejects_credential(&self.texts)
     }
 
-    /// A cautious test, because a field such as `error` may be plain data in a record that was read or created (201).
+    /// A cautious test, because a field such as `error` may be plain data in a record that was read or
+    /// created (201).
     fn reports_failure_beside_results(&self) -> bool {
         if !self.may_write && !self.expects_errors {
             return false;
@@ -133,7 +137,8 @@ impl JsonResponse<'_> {
         match wording::infer_cause(&self.texts) {
             Cause::Call | Cause::Limit if self.has_begun_graphql_write() => in_doubt,
             Cause::Limit | Cause::Credential if self.may_be_failed_side_effect() => in_doubt,
-            // The state of a failed job can look like an outage, so only a write with a failure flag is blamed on the vendor.
+            // The state of a failed job can look like an outage, so only a write with a failure flag is
+            // blamed on the vendor.
             Cause::Vendor if self.may_write && self.fields.is_flagged_failed() => {
                 Verdict::new(Performed::Unknown, Cause::Vendor)
             }
@@ -147,7 +152,8 @@ impl JsonResponse<'_> {
         self.may_write && self.has_error_in("errors") && self.document.get("data").is_some()
     }
 
-    /// Without a failure flag, `message` may report a successful write, and `error` only a failed side effect.
+    /// Without a failure flag, `message` may report a successful write, and `error` only a failed side
+    /// effect.
     fn may_be_failed_side_effect(&self) -> bool {
         self.may_write
             && !self.fields.is_flagged_failed()
@@ -161,8 +167,8 @@ impl JsonResponse<'_> {
     }
 }
 
-/// Judges an HTML or XML body by looking for a login page, an outage page or a SOAP fault. Pages are suspect only for writes and
-/// cached routes, because any other read may be meant to fetch a web page.
+/// Judges an HTML or XML body by looking for a login page, an outage page or a SOAP fault. Pages are suspect
+/// only for writes and cached routes, because any other read may be meant to fetch a web page.
 fn judge_markup(request: &Request<'_>, head: &VendorResponse<'_>, body: &[u8]) -> Verdict {
     let is_suspect_page =
         head.has_media_type("text/html") && (request.may_write || request.route.cache.is_some());
@@ -195,8 +201,9 @@ pub(super) fn rejects_credential(head: &VendorResponse<'_>, body: &[u8]) -> bool
         || wording::rejects_credential(&error_texts_if_body_is_small(body))
 }
 
-/// Whether an error shows that the vendor has executed a part of the request. In GraphQL, an error with a `path` shows this even
-/// if there are no results: it comes from executing a field, and may have turned the results of earlier fields into null.
+/// Whether an error shows that the vendor has executed a part of the request. In GraphQL, an error with a
+/// `path` shows this even if there are no results: it comes from executing a field, and may have turned the
+/// results of earlier fields into null.
 pub(super) fn shows_partial_execution(status: u16, body: &[u8]) -> bool {
     if status >= 300 {
         return matches!(status, 400 | 422)

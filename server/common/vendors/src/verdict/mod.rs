@@ -1,20 +1,23 @@
 //! Decides what happened to a call: whether the vendor performed it, and why it did not succeed.
 //!
-//! [`judge`] is the only place that decides this. The node, the clients, direct calls and deferred calls act on its [`Verdict`].
+//! [`judge`] is the only place that decides this. The node, the clients, direct calls and deferred calls act
+//! on its [`Verdict`].
 //!
 //! It takes three steps, and returns their results together as a [`Judgement`]:
 //!
-//! 1. Read the response with the rules of the route and of the preset's profile. The
-//!    resulting [`Report`] has what the vendor said about its limits, and the cause of an error ([`Blame`]) if that is known.
+//! 1. Read the response with the rules of the route and of the preset's profile. The resulting [`Report`] has
+//!    what the vendor said about its limits, and the cause of an error ([`Blame`]) if that is known.
 //! 2. Derive the verdict on the whole response.
 //! 3. Correct the verdict for single records. For example, a 200 to a write starts as a success, and becomes
 //!    [`Performed::Partly`] if its body rejects 2 of 10 records.
 //!
-//! Explicit rules take precedence over defaults. A route's error rules come first, then the preset's rules, and then the
-//! defaults: the meaning of the status, of a [`redirect`], and of the fields in which many APIs report errors ([`hidden_error`],
-//! [`stated_limit`], [`default_records`]). A success that only looks like an error keeps its verdict, and gets a [`warning()`].
+//! Explicit rules take precedence over defaults. A route's error rules come first, then the preset's rules,
+//! and then the defaults: the meaning of the status, of a [`redirect`], and of the fields in which many APIs
+//! report errors ([`hidden_error`], [`stated_limit`], [`default_records`]). A success that only looks like an
+//! error keeps its verdict, and gets a [`warning()`].
 //!
-//! **Invariant:** [`Performed::No`] allows a write to be sent again, so the function chooses it only if the response shows it.
+//! **Invariant:** [`Performed::No`] allows a write to be sent again, so the function chooses it only if the
+//! response shows it.
 
 mod conclusion;
 mod default_records;
@@ -79,7 +82,8 @@ pub struct Judgement {
     pub reach: Reach,
     /// The fault of the credential, if a rule or the status names one.
     pub credential: Option<CredentialFault>,
-    /// Whether a rule or a protocol names the cause. Otherwise the cause is a guess, which must not trip a circuit breaker.
+    /// Whether a rule or a protocol names the cause. Otherwise the cause is a guess, which must not trip a
+    /// circuit breaker.
     pub is_cause_named: bool,
     /// The records of the call, if the vendor has rejected any.
     pub records: Option<Records>,
@@ -178,8 +182,8 @@ impl Judgement {
         }
         let profile = request.profile();
         if stated_limit::shows_refusal(profile, head, body) {
-            // Read the response again as a refusal, to learn its wait. `ANY_REFUSAL` is only a stand-in for a rule, so mark the
-            // result as inferred.
+            // Read the response again as a refusal, to learn its wait. `ANY_REFUSAL` is only a stand-in for a
+            // rule, so mark the result as inferred.
             self.report = profile.read_with_body(head, body, Some(&ANY_REFUSAL), received_at);
             self.report.is_by_error_rule = false;
             self.report.is_inferred = true;
@@ -264,8 +268,8 @@ fn apply_rules(
     }
 }
 
-/// Whether a successful response is content that may look like an error, such as a file. LLM vendors report errors with a
-/// successful status only in calls to a model.
+/// Whether a successful response is content that may look like an error, such as a file. LLM vendors report
+/// errors with a successful status only in calls to a model.
 fn is_arbitrary_content(request: &Request<'_>) -> bool {
     let is_llm_vendor = request.preset.is_some_and(|preset| preset.profile.is_per_model);
     let is_path_known = !request.path.is_empty();
@@ -288,8 +292,8 @@ fn verdict_from_rules(report: &Report, status: u16) -> Option<(Verdict, Reach)> 
         Some(Blame::Permission) => (Verdict::new(Performed::No, Cause::Credential), Reach::Unclear),
         Some(Blame::Call) => (Verdict::new(performed, Cause::Call), Reach::Unclear),
         Some(Blame::Vendor) => {
-            // Treat an outage reported with a 2xx as general. Otherwise go by the status, because a 409 or a 500 may only mean
-            // that one record is locked.
+            // Treat an outage reported with a 2xx as general. Otherwise go by the status, because a 409 or a
+            // 500 may only mean that one record is locked.
             let reach = if report.is_not_performed && status < 300 {
                 Reach::ProbablyAll
             } else {
@@ -302,8 +306,8 @@ fn verdict_from_rules(report: &Report, status: u16) -> Option<(Verdict, Reach)> 
     })
 }
 
-/// The verdict on a response that no rule explains. A status that HTTP does not define counts as a failure of the server (RFC
-/// 9110, section 15).
+/// The verdict on a response that no rule explains. A status that HTTP does not define counts as a failure of
+/// the server (RFC 9110, section 15).
 fn default_verdict(request: &Request<'_>, head: &VendorResponse<'_>, body: &[u8]) -> (Verdict, Reach) {
     let not_performed = |cause| Verdict::new(Performed::No, cause);
     let verdict = match head.status {
@@ -311,7 +315,8 @@ fn default_verdict(request: &Request<'_>, head: &VendorResponse<'_>, body: &[u8]
         100..300 if is_arbitrary_content(request) && !request.may_write => Verdict::SUCCESS,
         100..300 => hidden_error::judge(request, head, body),
         300..400 => redirect::judge(request, head),
-        // Frameworks and gateways use the statuses above 417 for an expired session, a locked account or a blocked caller.
+        // Frameworks and gateways use the statuses above 417 for an expired session, a locked account or a
+        // blocked caller.
         401..=403 | 407 | 419 | 423 | 440 | 451 | 498 | 511 => not_performed(Cause::Credential),
         400 if hidden_error::rejects_credential(head, body) => not_performed(Cause::Credential),
         // A 429 that is not a rate limit may be about a lock, for example.
@@ -324,8 +329,9 @@ fn default_verdict(request: &Request<'_>, head: &VendorResponse<'_>, body: &[u8]
     (verdict, if is_credential_identified { Reach::ProbablyAll } else { reach_from_status(head.status) })
 }
 
-/// Estimates from the status whether other calls would fail too. Redirects, proxy or network logins (407, 511), timeouts (408),
-/// expired sessions (419, 440, 498) and gateway errors (502 to 504, 520 to 530) rarely depend on the call.
+/// Estimates from the status whether other calls would fail too. Redirects, proxy or network logins (407,
+/// 511), timeouts (408), expired sessions (419, 440, 498) and gateway errors (502 to 504, 520 to 530) rarely
+/// depend on the call.
 fn reach_from_status(status: u16) -> Reach {
     match status {
         300..400 | 407 | 408 | 419 | 440 | 498 | 502..=504 | 511 | 520..=530 => Reach::ProbablyAll,
@@ -335,7 +341,8 @@ fn reach_from_status(status: u16) -> Reach {
 
 /// Whether a response with an error shows that the vendor has performed a part of the call.
 fn shows_partial_execution(head: &VendorResponse<'_>, body: Option<&[u8]>, report: &Report) -> bool {
-    // A batch that stops at a failed part gets the status of that part, although earlier parts were performed.
+    // A batch that stops at a failed part gets the status of that part, although earlier parts were
+    // performed.
     let is_batch = head.status >= 400 && head.has_media_type("multipart/");
     report.is_partial
         || is_batch

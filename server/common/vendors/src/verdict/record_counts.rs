@@ -39,7 +39,8 @@ impl Records {
         Verdict::new(performed, if self.refused == self.rejected { Cause::Limit } else { Cause::Call })
     }
 
-    /// Counts `count` more rejected records. Keeps their reason if it is new and fewer than `REASONS_MAX` are stored.
+    /// Counts `count` more rejected records. Keeps their reason if it is new and fewer than `REASONS_MAX` are
+    /// stored.
     pub(super) fn reject(&mut self, count: u64, reason: impl FnOnce() -> Vec<String>) {
         self.rejected = self.rejected.saturating_add(count);
         if self.reasons.len() < REASONS_MAX {

@@ -1,5 +1,5 @@
-//! Decides what a redirect means. It is a success only if it leads to the call's result. Gateways redirect to a login page, and
-//! web frameworks send a rejected form back to where it came from.
+//! Decides what a redirect means. It is a success only if it leads to the call's result. Gateways redirect to
+//! a login page, and web frameworks send a rejected form back to where it came from.
 
 use http::{Uri, header::LOCATION};
 
@@ -148,7 +148,8 @@ impl Target {
             || form_urlencoded::parse(self.query.as_bytes()).any(|(name, _)| name == "error")
     }
 
-    /// Whether the target has a word from `list`. Words in the request's own URL are ignored, as after a POST to `/session`.
+    /// Whether the target has a word from `list`. Words in the request's own URL are ignored, as after a POST
+    /// to `/session`.
     fn has_word(&self, list: &[&str], request: &Request<'_>) -> bool {
         let request_words = url_words(request.host, request.path);
         url_words(&self.host, &self.path)
@@ -156,7 +157,8 @@ impl Target {
             .any(|word| list.contains(&word.as_str()) && !request_words.contains(word))
     }
 
-    /// Whether both paths begin with the same segment, such as `/v1`, which suggests that they belong to one API.
+    /// Whether both paths begin with the same segment, such as `/v1`, which suggests that they belong to one
+    /// API.
     fn shares_first_segment(&self, request: &Request<'_>) -> bool {
         let first = |path: &str| path.split('/').find(|segment| !segment.is_empty()).map(str::to_owned);
         first(&self.path) == first(request.path)

@@ -1,7 +1,7 @@
 //! Counts the records of a batch write by a route's `rejected` rules.
 //!
-//! For example, `{ at = "/results/*", when = { at = "/ok", is = false } }` finds one accepted and one rejected record in
-//! `{"results": [{"ok": true}, {"ok": false}]}`.
+//! For example, `{ at = "/results/*", when = { at = "/ok", is = false } }` finds one accepted and one
+//! rejected record in `{"results": [{"ok": true}, {"ok": false}]}`.
 
 use serde_json::Value;
 
@@ -14,8 +14,8 @@ use crate::{Pointer, json};
 /// Where a response lists rejected records. All pointers but `at` and `accepted_at` are relative to an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RejectionRule {
-    /// The positions of the items. `/failed` finds three records in `{"failed": 3}`, but `/failed/*` finds one in
-    /// `{"failed": [3]}`, because a number in a list identifies a record.
+    /// The positions of the items. `/failed` finds three records in `{"failed": 3}`, but `/failed/*` finds
+    /// one in `{"failed": [3]}`, because a number in a list identifies a record.
     pub at: Vec<Pointer>,
     /// Which items are rejected. The others are accepted. `None`: all items are rejected.
     pub when: Option<RejectionTest>,
@@ -40,7 +40,8 @@ pub struct RejectionTest {
     pub at_least: Option<u64>,
 }
 
-/// Counts records by the route's `rejected` rules. Every rule adds rejections, but only the first counts accepted records.
+/// Counts records by the route's `rejected` rules. Every rule adds rejections, but only the first counts
+/// accepted records.
 pub(super) fn count_by_rules(rules: &[RejectionRule], document: &Value) -> Records {
     let mut records = Records::default();
     let Some((first, others)) = rules.split_first() else { return records };
@@ -48,7 +49,8 @@ pub(super) fn count_by_rules(rules: &[RejectionRule], document: &Value) -> Recor
     let accepted_items = first.add_rejections(document, &mut records);
     if first.accepted_at.is_empty() {
         records.accepted = accepted_items;
-        // A rule without a test finds only the rejected records, so the number of accepted records is unknown.
+        // A rule without a test finds only the rejected records, so the number of accepted records is
+        // unknown.
         records.hides_accepted = first.when.is_none();
     } else {
         records.accepted = first.count_accepted(document);
@@ -116,8 +118,8 @@ impl RejectionTest {
     }
 }
 
-/// The items at a position, each with the number of records that it stands for. A single value is an item only if it is
-/// *stated*: not null, false, zero or empty.
+/// The items at a position, each with the number of records that it stands for. A single value is an item
+/// only if it is *stated*: not null, false, zero or empty.
 fn items<'v>(pointer: &Pointer, document: &'v Value) -> Vec<(&'v Value, u64)> {
     let values = pointer.select(document);
     if !pointer.has_wildcard()

@@ -20,7 +20,8 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// A request for which only the preset and the route settings are known, as on a node. It is assumed to write.
+    /// A request for which only the preset and the route settings are known, as on a node. It is assumed to
+    /// write.
     pub fn to(preset: Option<&'a Preset>, route: &'a Settings) -> Request<'a> {
         Request { preset, route, host: "", path: "", may_write: true, may_have_deleted: false }
     }

@@ -1,6 +1,8 @@
-//! Detects rate limit errors ("refusals") that come with a 4xx status other than 429, in responses that no rule explains.
+//! Detects rate limit errors ("refusals") that come with a 4xx status other than 429, in responses that no
+//! rule explains.
 //!
-//! A refused call may wait for a long time, so the word "limit" is not enough: a message must name a limit on calls.
+//! A refused call may wait for a long time, so the word "limit" is not enough: a message must name a limit on
+//! calls.
 
 use http::header::RETRY_AFTER;
 use serde_json::Value;
@@ -8,8 +10,8 @@ use serde_json::Value;
 use super::wording::words;
 use crate::{Profile, VendorResponse, json, preset::BODY_BYTES_MAX, standard};
 
-/// Statuses that never count as a rate limit, because waiting does not fix an unpaid bill, a missing record or an oversized
-/// request.
+/// Statuses that never count as a rate limit, because waiting does not fix an unpaid bill, a missing record
+/// or an oversized request.
 const LASTING_STATUSES: [u16; 4] = [402, 404, 410, 413];
 
 /// An error with one of these phrases in any of its messages is about a size, and so is no refusal.
@@ -42,7 +44,8 @@ const REFUSALS: &[&str] = &[
     "too many requests",
 ];
 
-/// The names of limits on calls. A message must also say that the limit is [`EXCEEDED`], unless the name is the whole message.
+/// The names of limits on calls. A message must also say that the limit is [`EXCEEDED`], unless the name is
+/// the whole message.
 const LIMITS: &[&str] = &[
     "api limit",
     "api quota",
@@ -66,11 +69,12 @@ const LIMITS: &[&str] = &[
     "usage limits",
 ];
 
-/// Names that may mean a limit on calls. They count only at the start of a message: "quota exceeded" does, but "mailbox quota
-/// exceeded" does not.
+/// Names that may mean a limit on calls. They count only at the start of a message: "quota exceeded" does,
+/// but "mailbox quota exceeded" does not.
 const VAGUE_LIMITS: &[&str] = &["daily limit", "daily quota", "hourly limit", "quota", "rate exceeded"];
 
-/// With one of these words in any message, a vague limit is about the account's plan, which waiting does not fix.
+/// With one of these words in any message, a vague limit is about the account's plan, which waiting does not
+/// fix.
 const PLAN: &[&str] = &["billing", "credits", "plan", "upgrade"];
 
 const EXCEEDED: &[&str] = &["exceed", "exceeded", "exceeds", "exhausted", "hit", "out of", "over", "reached"];
@@ -78,7 +82,8 @@ const EXCEEDED: &[&str] = &["exceed", "exceeded", "exceeds", "exhausted", "hit",
 /// A message as its words in lower case, with a space before and after each word.
 struct Message(String);
 
-/// Whether the response's error message says that a limit has refused the call. For a 403, the headers can say that too.
+/// Whether the response's error message says that a limit has refused the call. For a 403, the headers can
+/// say that too.
 pub(super) fn shows_refusal(profile: &Profile, head: &VendorResponse<'_>, body: &[u8]) -> bool {
     if head.status == 403 && headers_state_limit(profile, head) {
         return true;
@@ -124,7 +129,8 @@ fn add_json_strings(value: &Value, messages: &mut Vec<Message>) {
     }
 }
 
-/// Reads plain text, the texts of XML, or the headings of a web page. A page's links and scripts are not about the call.
+/// Reads plain text, the texts of XML, or the headings of a web page. A page's links and scripts are not
+/// about the call.
 fn add_markup_texts(body: &str, messages: &mut Vec<Message>) {
     let is_page = body.to_ascii_lowercase().contains("<html");
     for element in body.split('<') {

@@ -1,7 +1,7 @@
 //! Finds text that looks like an error in the response to a successful call.
 //!
-//! Vendors have too many forms of errors for the verdict to know them, and a record can have such fields of its own. So a finding
-//! changes no verdict. It is only shown to the user.
+//! Vendors have too many forms of errors for the verdict to know them, and a record can have such fields of
+//! its own. So a finding changes no verdict. It is only shown to the user.
 
 use memchr::memmem;
 use serde_json::Value;
@@ -28,10 +28,12 @@ const ERROR_NAMES: [&str; 12] = [
     "fault",
 ];
 
-/// A field whose name also has one of these words is a setting, a link or a time, such as `error_url` or `on_failure`.
+/// A field whose name also has one of these words is a setting, a link or a time, such as `error_url` or
+/// `on_failure`.
 const SETTING_NAMES: [&str; 9] = ["at", "last", "notify", "on", "page", "rate", "threshold", "uri", "url"];
 
-/// The boolean fields that say whether a call has succeeded. Names are compared as words, so `is success` matches `isSuccess`.
+/// The boolean fields that say whether a call has succeeded. Names are compared as words, so `is success`
+/// matches `isSuccess`.
 const FLAG_NAMES: [&str; 5] = ["ok", "success", "successful", "succeeded", "is success"];
 
 /// The fields that may hold one of `FAILED_STATUSES`, or an HTTP status.
@@ -41,8 +43,8 @@ const FAILED_STATUSES: [&str; 6] = ["error", "fail", "failed", "failure", "inval
 
 const CHARACTERS_MAX: usize = 200;
 
-/// The vendor's words in the first part of a JSON `response` that looks like an error. Fields that repeat the `request` are left
-/// out.
+/// The vendor's words in the first part of a JSON `response` that looks like an error. Fields that repeat the
+/// `request` are left out.
 pub fn warning(request: &[u8], response: &[u8]) -> Option<String> {
     if response.len() > WRITE_BYTES_MAX {
         return None;
@@ -51,8 +53,8 @@ pub fn warning(request: &[u8], response: &[u8]) -> Option<String> {
     Some(found.chars().take(CHARACTERS_MAX).collect())
 }
 
-/// Like [`warning`], for a lookup. What it has found is data, such as a failed job or an invalid address. So only the outermost
-/// fields count, unless they are a record with an `id`, and of the statuses only `error`.
+/// Like [`warning`], for a lookup. What it has found is data, such as a failed job or an invalid address. So
+/// only the outermost fields count, unless they are a record with an `id`, and of the statuses only `error`.
 pub fn lookup_warning(response: &[u8]) -> Option<String> {
     if response.len() > WRITE_BYTES_MAX {
         return None;
@@ -69,8 +71,8 @@ pub fn lookup_warning(response: &[u8]) -> Option<String> {
     if has_error { warning(&[], response) } else { None }
 }
 
-/// Searches depth-first for an object with fields that look like an error, and describes them. The JSON parser's nesting limit
-/// bounds the recursion.
+/// Searches depth-first for an object with fields that look like an error, and describes them. The JSON
+/// parser's nesting limit bounds the recursion.
 fn find(value: &Value, request: &[u8]) -> Option<String> {
     let fields = match value {
         Value::Object(fields) => fields,

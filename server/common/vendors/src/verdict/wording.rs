@@ -1,6 +1,7 @@
 //! Infers the cause of an error from its codes and messages, for vendors without a rule.
 //!
-//! The keyword tests on a single text expect the output of `lowercase_letters`, so their phrases have no spaces or capitals.
+//! The keyword tests on a single text expect the output of `lowercase_letters`, so their phrases have no
+//! spaces or capitals.
 
 use serde_json::Value;
 
@@ -29,7 +30,8 @@ const TEXT_FIELDS: [&str; 12] = [
     "type",
 ];
 
-/// The letters of a name or a text in lower case, so that `errorCode`, `error_code` and `Error-Code` are equal.
+/// The letters of a name or a text in lower case, so that `errorCode`, `error_code` and `Error-Code` are
+/// equal.
 pub(super) fn lowercase_letters(text: &str) -> String {
     text.chars()
         .filter(char::is_ascii_alphabetic)
@@ -80,8 +82,8 @@ pub(super) fn infer_cause(texts: &[String]) -> Cause {
     }
 }
 
-/// Whether an error with status 400 is about the credential. OAuth's exact code `invalid_token` counts. The words
-/// `invalid token` do not, because they may be about a token in the submitted data.
+/// Whether an error with status 400 is about the credential. OAuth's exact code `invalid_token` counts. The
+/// words `invalid token` do not, because they may be about a token in the submitted data.
 pub(super) fn rejects_credential(texts: &[String]) -> bool {
     texts.iter().any(|text| text == "invalid_token" || mentions_bad_credential(&lowercase_letters(text)))
 }
@@ -128,10 +130,11 @@ fn mentions_rate_limit(text: &str) -> bool {
     contains_any(text, &["ratelimit", "toomanyrequests", "throttled"])
 }
 
-/// A looser test than `mentions_bad_credential`, which accepts vague texts such as `invalid token` or `unauthorized`.
+/// A looser test than `mentions_bad_credential`, which accepts vague texts such as `invalid token` or
+/// `unauthorized`.
 fn hints_at_bad_credential(text: &str) -> bool {
-    // Remove `author`, so that an invalid author does not count as invalid `auth`. Shortening `authoriz` to `authz` first keeps
-    // words such as `unauthorized` recognizable.
+    // Remove `author`, so that an invalid author does not count as invalid `auth`. Shortening `authoriz` to
+    // `authz` first keeps words such as `unauthorized` recognizable.
     let text = text.replace("authoriz", "authz").replace("authoris", "authz").replace("author", "");
     if contains_any(&text, &["unauthz", "unauthenticated", "notauthed", "notauthenticated"]) {
         return true;

@@ -2,9 +2,9 @@
 //!
 //! For example, the base path of `/hubspot/acme/tollgate-priority=low/crm/v3` is everything before `/crm/v3`.
 //!
-//! It has up to three parts. The prefix `/hubspot` selects the upstream. The tenant `acme`
-//! selects a customer's account, if the upstream serves several. A setting such as `tollgate-priority=low` stands for the header
-//! of the same name, for tools that can set a base URL but no headers.
+//! It has up to three parts. The prefix `/hubspot` selects the upstream. The tenant `acme` selects a
+//! customer's account, if the upstream serves several. A setting such as `tollgate-priority=low` stands for
+//! the header of the same name, for tools that can set a base URL but no headers.
 
 use http::{HeaderName, HeaderValue, request::Parts};
 use percent_encoding::percent_decode_str;
@@ -37,7 +37,8 @@ pub struct BasePath {
 }
 
 impl BasePath {
-    /// Finds the base path, and adds its settings to the request's headers. A header that the caller has sent wins.
+    /// Finds the base path, and adds its settings to the request's headers. A header that the caller has sent
+    /// wins.
     pub fn read(upstream: &Upstream, is_dedicated: bool, request: &mut Parts) -> Result<BasePath, Refusal> {
         let mut length = if is_dedicated { 0 } else { upstream.prefix.len() };
         let mut segments = request.uri.path()[length..].split('/').skip(1);

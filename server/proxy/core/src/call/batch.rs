@@ -1,7 +1,8 @@
-//! Prices a batch as the calls that it contains. Parts that count on the same limits form a group, and each group gets a permit.
+//! Prices a batch as the calls that it contains. Parts that count on the same limits form a group, and each
+//! group gets a permit.
 //!
-//! For example, a Gmail batch with 30 reads of Ann's mailbox and 20 of Bob's has two groups. The mailbox is the "subject", and
-//! the kind of call is the "operation".
+//! For example, a Gmail batch with 30 reads of Ann's mailbox and 20 of Bob's has two groups. The mailbox is
+//! the "subject", and the kind of call is the "operation".
 
 use tollgate_client::Scope;
 use tollgate_vendors::{
@@ -16,8 +17,8 @@ const PARTS_MAX: usize = 1_000;
 
 #[derive(Clone)]
 pub struct Batch {
-    /// Sorted by subject and operation. All batches acquire their permits in this order, so that two batches cannot deadlock on
-    /// concurrency limits.
+    /// Sorted by subject and operation. All batches acquire their permits in this order, so that two batches
+    /// cannot deadlock on concurrency limits.
     pub groups: Vec<Group>,
     /// The id of each part, and the position of its group.
     parts: Vec<(Option<String>, usize)>,
@@ -33,8 +34,8 @@ pub struct Group {
 }
 
 impl Batch {
-    /// Groups the parts of a batch. Returns `None` if there are no parts or too many. `route_of` finds a part's route. `labels`
-    /// belong to the whole call, and supply the default subject and operation.
+    /// Groups the parts of a batch. Returns `None` if there are no parts or too many. `route_of` finds a
+    /// part's route. `labels` belong to the whole call, and supply the default subject and operation.
     pub fn of(
         requests: Vec<PartRequest>,
         labels: &Labels,
@@ -62,8 +63,8 @@ impl Batch {
         Some(batch)
     }
 
-    /// The index in `groups` for one part of the response. A part without a known id is matched by its `position` among the
-    /// parts.
+    /// The index in `groups` for one part of the response. A part without a known id is matched by its
+    /// `position` among the parts.
     pub fn group_of(&self, id: Option<&str>, position: usize) -> Option<usize> {
         let by_id = self.parts.iter().find(|(known, _)| id.is_some() && known.as_deref() == id);
         by_id.or(self.parts.get(position)).map(|(_, group)| *group)

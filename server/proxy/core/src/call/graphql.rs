@@ -1,5 +1,5 @@
-//! Detects GraphQL mutations in request bodies. Mutations and queries use the same path, so a route alone cannot tell writes from
-//! reads.
+//! Detects GraphQL mutations in request bodies. Mutations and queries use the same path, so a route alone
+//! cannot tell writes from reads.
 
 use serde::Deserialize;
 
@@ -9,8 +9,8 @@ struct Operation {
     query: String,
 }
 
-/// Whether a GraphQL request body, or any request in a batch, may be a mutation. A query with a field named `mutation` is
-/// mistaken for a mutation, which only disables its caching and retries.
+/// Whether a GraphQL request body, or any request in a batch, may be a mutation. A query with a field named
+/// `mutation` is mistaken for a mutation, which only disables its caching and retries.
 pub fn may_mutate(body: &[u8]) -> bool {
     let operations = match body.trim_ascii_start().first() {
         Some(b'[') => serde_json::from_slice(body),

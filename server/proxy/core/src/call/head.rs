@@ -1,5 +1,5 @@
-//! Parses a request's method, URL and headers. The result does not depend on the resource's definition, which may change while
-//! the call waits.
+//! Parses a request's method, URL and headers. The result does not depend on the resource's definition, which
+//! may change while the call waits.
 
 use http::{HeaderMap, Method, StatusCode, Uri, header::HOST, request::Parts};
 use percent_encoding::percent_decode_str;
@@ -23,7 +23,8 @@ pub struct Head {
     pub base_url: String,
     /// Whether the caller came through the upstream's own port or host name.
     pub is_dedicated: bool,
-    /// Whether the caller has sent `Tollgate-Keep: links`, so that links in the response are not rewritten to lead to the proxy.
+    /// Whether the caller has sent `Tollgate-Keep: links`, so that links in the response are not rewritten to
+    /// lead to the proxy.
     pub(crate) keeps_links: bool,
     /// The caller's Tollgate token, if it has sent one.
     pub bearer: Option<Bearer>,
@@ -70,7 +71,8 @@ impl Head {
         })
     }
 
-    /// Matches the call against the user's routes and the built-in routes for the vendor, and combines their settings.
+    /// Matches the call against the user's routes and the built-in routes for the vendor, and combines their
+    /// settings.
     pub fn route(&self, upstream: &Upstream, definition: &Definition) -> Match {
         let query = self.target.query().unwrap_or("");
         let overriding = self.method_override.as_ref();
@@ -89,8 +91,8 @@ fn non_empty_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     text(headers, name).filter(|value| !value.is_empty())
 }
 
-/// Reads `Tollgate-Keep`, which lists what the proxy must not change. Returns whether it lists `links`. Fails if it
-/// lists `credential`, but the upstream would replace the caller's credential.
+/// Reads `Tollgate-Keep`, which lists what the proxy must not change. Returns whether it lists `links`. Fails
+/// if it lists `credential`, but the upstream would replace the caller's credential.
 fn read_keep_header(upstream: &Upstream, headers: &HeaderMap) -> Result<bool, Refusal> {
     let mut keeps_links = false;
     for word in non_empty_header(headers, "tollgate-keep").into_iter().flat_map(|words| words.split(',')) {
@@ -123,10 +125,11 @@ fn parse_priority(word: &str) -> Result<Priority, Refusal> {
         .ok_or_else(|| Refusal::invalid("Tollgate-Priority: must be high, medium or low"))
 }
 
-/// The request's path and query, with the origin's path in place of the first `base_length` bytes. For example,
-/// `/hunter/account` becomes `/v2/account` for the origin `https://api.hunter.io/v2`.
+/// The request's path and query, with the origin's path in place of the first `base_length` bytes. For
+/// example, `/hunter/account` becomes `/v2/account` for the origin `https://api.hunter.io/v2`.
 fn vendor_target(uri: &Uri, base_length: usize, origin_path: &str) -> Result<Uri, Refusal> {
-    // Reject `.` and `..` segments. The vendor would resolve them, so the call could bypass the limits of its route.
+    // Reject `.` and `..` segments. The vendor would resolve them, so the call could bypass the limits of its
+    // route.
     let path = percent_decode_str(uri.path()).decode_utf8_lossy();
     if path.split(['/', '\\']).any(|segment| matches!(segment, "." | "..")) {
         return Err(Refusal::invalid("the path must not have the segments `.` or `..`"));

@@ -20,13 +20,15 @@ use crate::state::{
     waiting::DECISION_TIME,
 };
 
-/// How long the proxy skips reporting writes, after the cluster has said that no proxy caches the resource's responses.
+/// How long the proxy skips reporting writes, after the cluster has said that no proxy caches the resource's
+/// responses.
 ///
-/// This is safe: if another proxy starts to cache, the cluster makes it wait longer than this before it may use its cache.
+/// This is safe: if another proxy starts to cache, the cluster makes it wait longer than this before it may
+/// use its cache.
 const UNCACHED_TRUSTED_FOR: Duration = Duration::from_millis(400);
 
-/// A report to the cluster about a call that changes the vendor's data. It names the cached responses to invalidate, by key
-/// prefix, and says for how long the change may still be in progress.
+/// A report to the cluster about a call that changes the vendor's data. It names the cached responses to
+/// invalidate, by key prefix, and says for how long the change may still be in progress.
 #[derive(Clone, Default)]
 pub struct Invalidation {
     pub prefixes: Vec<String>,
@@ -35,8 +37,8 @@ pub struct Invalidation {
     pub in_flight_for: Duration,
 }
 
-/// Whether the cluster has recently confirmed that no proxy caches the instance's responses. Asks the cluster again in the
-/// background before that confirmation expires.
+/// Whether the cluster has recently confirmed that no proxy caches the instance's responses. Asks the cluster
+/// again in the background before that confirmation expires.
 pub fn is_uncached(instance: &Arc<Instance>) -> bool {
     let mut presence = instance.readers.presence.lock();
     let ReaderPresence::Absent { confirmed, is_renewing } = &mut *presence else { return false };
@@ -55,15 +57,17 @@ pub fn is_uncached(instance: &Arc<Instance>) -> bool {
 }
 
 impl Invalidation {
-    /// Sends the report, unless a concurrent report shows that no proxy caches. A burst of writes then needs only one report.
+    /// Sends the report, unless a concurrent report shows that no proxy caches. A burst of writes then needs
+    /// only one report.
     pub async fn report_if_cached(
         self,
         instance: &Arc<Instance>,
         time_limit: Duration,
     ) -> Result<ReportWriteResponse, Error> {
         let Readers { presence, first_report } = &*instance.readers;
-        // The call that gets the lock reports first. It holds the guard across the await, so that the others can wait for its
-        // reply. They do not wait if a cache is known to exist, because each of them must then report anyway.
+        // The call that gets the lock reports first. It holds the guard across the await, so that the others
+        // can wait for its reply. They do not wait if a cache is known to exist, because each of them must
+        // then report anyway.
         let first_reporter_guard = first_report.try_write();
         if first_reporter_guard.is_ok() || matches!(*presence.lock(), ReaderPresence::Present) {
             return self.report(instance, time_limit).await;
@@ -110,8 +114,9 @@ impl Invalidation {
         };
         Ok(match client.report_write(request).await? {
             Some(response) => response,
-            // The cluster runs an older release without write reports, so the proxy cannot learn whether other proxies cache.
-            // Fall back to deleting the affected responses that are stored in the cluster.
+            // The cluster runs an older release without write reports, so the proxy cannot learn whether
+            // other proxies cache. Fall back to deleting the affected responses that are stored in the
+            // cluster.
             None if upstream.config.has_cache() => {
                 let deletions =
                     self.prefixes.iter().map(|prefix| client.invalidate_results(resource, prefix));

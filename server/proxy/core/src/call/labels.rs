@@ -1,8 +1,8 @@
-//! Chooses the labels that select the limits of a call: its operation (the kind of call), its consumer (who calls), and its
-//! subject (what it is about, such as a mailbox).
+//! Chooses the labels that select the limits of a call: its operation (the kind of call), its consumer (who
+//! calls), and its subject (what it is about, such as a mailbox).
 //!
-//! The caller's `Tollgate-*` headers override the route's settings. The caller's token may restrict the consumer that either of
-//! them names.
+//! The caller's `Tollgate-*` headers override the route's settings. The caller's token may restrict the
+//! consumer that either of them names.
 
 use http::{HeaderMap, StatusCode, Uri};
 use ring::digest::{Context, SHA256};
@@ -49,8 +49,9 @@ pub(super) fn permit_labels(
         None if definition.has_scope(Scope::Subject) => default_subject(instance, head, headers, preset),
         None => String::new(),
     };
-    // If the proxy forwards the caller's own credential, it does not know which of the resource's keys that is. Unless the
-    // caller names a key, count the call against the first key. This may grant too few permits, but never too many.
+    // If the proxy forwards the caller's own credential, it does not know which of the resource's keys that
+    // is. Unless the caller names a key, count the call against the first key. This may grant too few
+    // permits, but never too many.
     let default_key = if instance.credentials.is_empty() { definition.0.keys.first() } else { None };
     Ok(Labels {
         operation: route.operation.clone().unwrap_or_default(),
@@ -62,8 +63,8 @@ pub(super) fn permit_labels(
     })
 }
 
-/// The subject of a call that names none: a hash of the caller's credential. If the proxy sends its own credential instead, the
-/// vendor sees all callers as one user, so all calls get the subject `proxy`.
+/// The subject of a call that names none: a hash of the caller's credential. If the proxy sends its own
+/// credential instead, the vendor sees all callers as one user, so all calls get the subject `proxy`.
 fn default_subject(instance: &Instance, head: &Head, headers: &HeaderMap, preset: Option<&Preset>) -> String {
     if !instance.credentials.is_empty() {
         return "proxy".to_owned();
@@ -81,7 +82,8 @@ fn choose_consumer(head: &Head, from_route: Option<&String>) -> Result<String, R
     if let Some(consumer) = named.filter(|consumer| bearer.allows_consumer(consumer)) {
         return Ok(consumer.clone());
     }
-    // The caller has chosen neither a route's consumer nor an import's, so a forbidden one is skipped without an error.
+    // The caller has chosen neither a route's consumer nor an import's, so a forbidden one is skipped without
+    // an error.
     if head.consumer.as_ref().is_none_or(|name| head.is_deferred && name.starts_with(CONSUMER_PREFIX)) {
         return Ok(bearer.default_consumer());
     }
@@ -89,7 +91,8 @@ fn choose_consumer(head: &Head, from_route: Option<&String>) -> Result<String, R
     Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
 }
 
-/// A short hash that identifies the caller's credential without revealing it. `rules` name the vendor's own places for it.
+/// A short hash that identifies the caller's credential without revealing it. `rules` name the vendor's own
+/// places for it.
 pub(super) fn fingerprint(target: &Uri, headers: &HeaderMap, rules: &[CredentialRule]) -> String {
     let mut hash = Context::new(&SHA256);
     // Ignore the authentication scheme, such as `Bearer` or `token`.

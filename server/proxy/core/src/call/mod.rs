@@ -1,4 +1,5 @@
-//! A caller's parsed and validated request: the request to send to the vendor, and the parameters of its permit.
+//! A caller's parsed and validated request: the request to send to the vendor, and the parameters of its
+//! permit.
 
 mod base_path;
 pub mod batch;
@@ -54,7 +55,8 @@ pub struct Call {
     pub instance: Arc<Instance>,
     /// The request's method, target and Tollgate token.
     pub head: Head,
-    /// The headers to send to the vendor. If the proxy has its own vendor credential, that is added later, for each attempt.
+    /// The headers to send to the vendor. If the proxy has its own vendor credential, that is added later,
+    /// for each attempt.
     pub headers: HeaderMap,
     /// The request's body.
     pub upload: Upload,
@@ -72,7 +74,8 @@ pub struct Call {
     pub probe: Option<Probe>,
     /// The OAuth access token of the last attempt.
     pub used_token: Option<UsedToken>,
-    /// The OAuth token that the vendor has rejected for this call. A call is repeated for that reason only once.
+    /// The OAuth token that the vendor has rejected for this call. A call is repeated for that reason only
+    /// once.
     pub rejected_token: Option<UsedToken>,
 }
 
@@ -99,7 +102,8 @@ impl Call {
         let is_body_empty = upload.data().is_some_and(<[u8]>::is_empty);
         let headers = headers::for_vendor(parts, is_body_empty, &instance.origin);
         let params = CallParams::new(&instance, &head, &headers, &upload, definition, route)?;
-        // How long the call may wait depends on this caller's timeout, and on the time that the vendor needs to respond.
+        // How long the call may wait depends on this caller's timeout, and on the time that the vendor needs
+        // to respond.
         let response_time = upstream.response_times.slowest(&params.endpoint);
         wait.identify(&params.labels.consumer, &headers, response_time);
         let sharing = Sharing::default();
@@ -121,8 +125,8 @@ impl Call {
         }))
     }
 
-    /// Derives the call's permit parameters and route settings again from the resource's current definition. Returns whether a
-    /// new definition has changed the permit parameters.
+    /// Derives the call's permit parameters and route settings again from the resource's current definition.
+    /// Returns whether a new definition has changed the permit parameters.
     pub async fn refresh_params(&mut self) -> Result<bool, Refusal> {
         let upstream = &self.upstream;
         let instance = &self.instance;
@@ -147,8 +151,8 @@ impl Call {
 
     /// Whether the call is safe to repeat.
     pub fn is_idempotent(&self) -> bool {
-        // A header such as `X-HTTP-Method-Override` can name a second method. The proxy cannot know which of the two methods the
-        // vendor will perform, so both have to be safe to repeat.
+        // A header such as `X-HTTP-Method-Override` can name a second method. The proxy cannot know which of
+        // the two methods the vendor will perform, so both have to be safe to repeat.
         let method = &self.head.method;
         let by_route = self.params.route.is_idempotent();
         match &self.head.method_override {
@@ -157,8 +161,9 @@ impl Call {
         }
     }
 
-    /// Whether the call may be sent again if the vendor may have performed it. Its body must be small enough to be in memory: a
-    /// large PUT is often one part of a multi-part upload, and the vendor would append that part twice.
+    /// Whether the call may be sent again if the vendor may have performed it. Its body must be small enough
+    /// to be in memory: a large PUT is often one part of a multi-part upload, and the vendor would append
+    /// that part twice.
     pub fn is_safe_to_repeat(&self) -> bool {
         self.is_idempotent() && self.upload.data().is_some()
     }
@@ -168,9 +173,11 @@ impl Call {
         verdict.retry() == Retry::Yes || (verdict.retry() == Retry::IfIdempotent && self.is_safe_to_repeat())
     }
 
-    /// Judges the vendor's response to this call. `body` is decoded, and `None` if it was not read to its end.
+    /// Judges the vendor's response to this call. `body` is decoded, and `None` if it was not read to its
+    /// end.
     pub fn judge(&self, status: StatusCode, headers: &HeaderMap, body: Option<&[u8]>) -> Judgement {
-        // Pass only `Content-Type` for an ordinary success, to save work. Only the cluster needs its rate limit headers.
+        // Pass only `Content-Type` for an ordinary success, to save work. Only the cluster needs its rate
+        // limit headers.
         let is_plain = status.is_success() && !self.params.may_hide_errors(status);
         let headers = headers.iter().filter(|(name, _)| !is_plain || **name == CONTENT_TYPE);
         let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
@@ -220,12 +227,14 @@ impl Call {
         has_at_most_one_key || proxy_adds_credential || caller_names_key
     }
 
-    /// Whether the cluster may know an earlier try of this call, so that its permit request should carry its [`id`](Call::id).
+    /// Whether the cluster may know an earlier try of this call, so that its permit request should carry its
+    /// [`id`](Call::id).
     pub(crate) fn is_retry(&self) -> bool {
         self.history.is_known_to_cluster() || self.head.is_sdk_retry
     }
 
-    /// A hash of the request that is the same for all its retries, including retries that the caller makes itself.
+    /// A hash of the request that is the same for all its retries, including retries that the caller makes
+    /// itself.
     pub fn id(&self) -> String {
         let mut hash = Context::new(&SHA256);
         let target = self.head.target.path_and_query().map_or("", |target| target.as_str());
@@ -243,8 +252,8 @@ impl Call {
         hex(&hash.finish().as_ref()[..ID_BYTES])
     }
 
-    /// Copies the headers and a small body before the call waits, to save memory: the originals point into their connection's
-    /// read buffer, and would keep all of it allocated.
+    /// Copies the headers and a small body before the call waits, to save memory: the originals point into
+    /// their connection's read buffer, and would keep all of it allocated.
     pub fn compact(&mut self) {
         self.upload.compact(&self.upstream.context);
         for value in self.headers.values_mut() {

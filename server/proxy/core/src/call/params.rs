@@ -1,6 +1,7 @@
 //! Derives the parameters of a call's permit request. Its labels come from [`labels`](super::labels).
 //!
-//! A search may reserve a cost of 1 and an amount of 50 credits. Its response may then state what the vendor really charged.
+//! A search may reserve a cost of 1 and an amount of 50 credits. Its response may then state what the vendor
+//! really charged.
 
 use std::sync::Arc;
 
@@ -38,17 +39,20 @@ pub struct CallParams {
     pub amounts: Vec<(String, u64)>,
     /// The method and the path without ids, or the LLM model.
     pub endpoint: String,
-    /// The ids of the vendor's records, such as CRM contacts, that the call reads or writes, if its route can extract them.
+    /// The ids of the vendor's records, such as CRM contacts, that the call reads or writes, if its route can
+    /// extract them.
     pub records: Option<Vec<String>>,
     /// The ids as the request gives them, such as `7` where `records` has `contact/7`.
     pub record_names: Vec<String>,
     /// How the response reports LLM tokens, if the route counts them.
     pub usage: Option<Arc<UsageForm>>,
-    /// Set if the call has a prompt. A call with `usage` but without a prompt only fetches an earlier response.
+    /// Set if the call has a prompt. A call with `usage` but without a prompt only fetches an earlier
+    /// response.
     pub llm: Option<Box<LlmCall>>,
     /// The shape of the call's GraphQL query, if the route learns what such queries reserve.
     pub query: Option<QueryShape>,
-    /// The parts of a batch request, and what they reserve. `None` for other calls, or if there are no parts or too many.
+    /// The parts of a batch request, and what they reserve. `None` for other calls, or if there are no parts
+    /// or too many.
     pub(crate) batch: Option<Arc<Batch>>,
 }
 
@@ -58,7 +62,8 @@ enum CostFeedback {
     Nothing,
     /// The real cost, which replaces the call's reservation.
     RealCost,
-    /// The vendor's estimate for a GraphQL query, which later queries of the same shape reserve. The real cost may be stated too.
+    /// The vendor's estimate for a GraphQL query, which later queries of the same shape reserve. The real
+    /// cost may be stated too.
     QueryEstimate,
 }
 
@@ -74,8 +79,8 @@ impl CostFeedback {
 }
 
 impl CallParams {
-    /// Works out which labels the call counts under, and how much it must reserve. Fails if the caller's Tollgate token does not
-    /// allow the requested consumer.
+    /// Works out which labels the call counts under, and how much it must reserve. Fails if the caller's
+    /// Tollgate token does not allow the requested consumer.
     pub(super) fn new(
         instance: &Instance,
         head: &Head,
@@ -111,7 +116,8 @@ impl CallParams {
         if route.settings.batch == Some(true) {
             let format = preset.as_ref().and_then(|preset| preset.batch.clone()).unwrap_or_default();
             batch = batch_of_parts(instance, head, &definition, &labels, format.requests(body)).map(Arc::new);
-            // The route's cost for a whole batch is only an estimate, so cap it at the most that the limits can grant.
+            // The route's cost for a whole batch is only an estimate, so cap it at the most that the limits
+            // can grant.
             labels.cost = labels.cost.map(|cost| cost.min(definition.max_cost(&labels.operation)));
         }
         let (records, record_names) = match route.records(upload.data()) {
@@ -137,8 +143,9 @@ impl CallParams {
         })
     }
 
-    /// Whether a response with this status below 400 may contain a refusal or an error. LLM vendors send those only for calls to
-    /// a model. Their other responses, such as a file's content, may look like an error but were written by a caller or a model.
+    /// Whether a response with this status below 400 may contain a refusal or an error. LLM vendors send
+    /// those only for calls to a model. Their other responses, such as a file's content, may look like an
+    /// error but were written by a caller or a model.
     pub fn may_hide_errors(&self, status: StatusCode) -> bool {
         let Some(preset) = &self.preset else { return false };
         let is_llm_vendor = preset.profile.is_per_model;
@@ -169,7 +176,8 @@ impl CallParams {
             && resource.limits.iter().any(|known| known.name == limit && known.dimension == dimension)
     }
 
-    /// Reserves `estimate` in place of the route's amount, or in place of its cost if the route has no dimension.
+    /// Reserves `estimate` in place of the route's amount, or in place of its cost if the route has no
+    /// dimension.
     pub fn reserve_estimate(&mut self, estimate: u64) {
         let Some((dimension, _)) = &self.route.amount else {
             self.labels.cost = Some(estimate.min(self.definition.max_cost(&self.labels.operation)));
@@ -206,8 +214,8 @@ fn describe_llm_call(
     Box::new(prompts.describe(form.clone(), prompt, &instance.name, labels, path, counts_max_output))
 }
 
-/// An LLM call's endpoint is its model family. Models of one family share their limits, and the cluster assumes that different
-/// endpoints have separate limits.
+/// An LLM call's endpoint is its model family. Models of one family share their limits, and the cluster
+/// assumes that different endpoints have separate limits.
 fn endpoint_of_model(instance: &Instance, call: &LlmCall) -> Option<String> {
     let family_or_model = instance.family.as_ref().or(call.prompt.model.as_ref())?;
     endpoint::of_model(family_or_model)
@@ -229,7 +237,8 @@ fn batch_of_parts(
     })
 }
 
-/// The amount to reserve in each dimension that the resource limits: the route's amount, and an LLM call's estimated tokens.
+/// The amount to reserve in each dimension that the resource limits: the route's amount, and an LLM call's
+/// estimated tokens.
 fn amounts_to_reserve(
     instance: &Instance,
     definition: &Definition,
@@ -237,8 +246,8 @@ fn amounts_to_reserve(
     route_amount: Option<(String, u64)>,
     llm: Option<&LlmCall>,
 ) -> Vec<(String, u64)> {
-    // Cap an estimate, because the cluster rejects a request for more than a limit can ever grant. Do not cap the amount for a
-    // list of items: the call would then spend more than the whole limit.
+    // Cap an estimate, because the cluster rejects a request for more than a limit can ever grant. Do not cap
+    // the amount for a list of items: the call would then spend more than the whole limit.
     let mut amounts = Vec::new();
     if let Some((dimension, amount)) = route_amount
         && let Some(max) = definition.max_amount(&dimension)

@@ -1,7 +1,7 @@
 //! How a call takes part in caching and coalescing.
 //!
-//! Coalescing means that identical concurrent calls share one vendor request. The "leader" is the call that sends it, and its
-//! "followers" wait for a copy of the response.
+//! Coalescing means that identical concurrent calls share one vendor request. The "leader" is the call that
+//! sends it, and its "followers" wait for a copy of the response.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ pub struct Sharing {
     /// How long the route caches the response.
     pub cache_lifetime: Option<Duration>,
     pub key_scope: KeyScope,
-    /// Where the response will be cached. `None` if the call bypasses the cache, for example while a write to the same data is in
-    /// flight.
+    /// Where the response will be cached. `None` if the call bypasses the cache, for example while a write to
+    /// the same data is in flight.
     pub entry: Option<Box<Entry>>,
-    /// The cache key to send with the permit request. The cluster lets only one of the requests with this key call the vendor,
-    /// and gives the response to the others.
+    /// The cache key to send with the permit request. The cluster lets only one of the requests with this key
+    /// call the vendor, and gives the response to the others.
     pub coalesce_key: Option<String>,
     /// Set if the call changes the vendor's data. Dropping it invalidates the affected cached responses.
     pub write: Option<Write>,
@@ -42,19 +42,22 @@ pub enum KeyScope {
 /// The cache key and version under which a call's response is cached.
 pub struct Entry {
     pub hash: Hash,
-    /// The range of cache versions that were still valid before the call was sent. The cluster raises the version when it
-    /// invalidates responses. `None` if the cluster's release is too old to validate responses on disk.
+    /// The range of cache versions that were still valid before the call was sent. The cluster raises the
+    /// version when it invalidates responses. `None` if the cluster's release is too old to validate
+    /// responses on disk.
     pub validity: Option<CheckCacheResponse>,
-    /// Used only with the route setting `skip_repeats`, which skips a write that equals the last write to its record. Otherwise
-    /// 0.
+    /// Used only with the route setting `skip_repeats`, which skips a write that equals the last write to its
+    /// record. Otherwise 0.
     ///
-    /// A record can have several ids: a write to `/contacts/ann@example.com` may change `/contacts/42`, after which a repeated
-    /// write to the latter must be sent. This is the cache version of the last write that used such another kind of id.
+    /// A record can have several ids: a write to `/contacts/ann@example.com` may change `/contacts/42`, after
+    /// which a repeated write to the latter must be sent. This is the cache version of the last write that
+    /// used such another kind of id.
     pub alias_version: u64,
 }
 
 impl Entry {
-    /// The response's key on disk. It changes with `alias_version`, so that earlier responses are no longer found.
+    /// The response's key on disk. It changes with `alias_version`, so that earlier responses are no longer
+    /// found.
     pub fn disk_key(&self) -> Hash {
         let mut key = self.hash;
         for (byte, version_byte) in key.iter_mut().zip(self.alias_version.to_le_bytes()) {

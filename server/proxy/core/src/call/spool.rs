@@ -1,8 +1,8 @@
 //! Buffers a large request body in an anonymous temporary file as it arrives.
 //!
-//! The proxy reads every upload immediately, even before its call has a permit. This lets it notice when the caller hangs up,
-//! keeps waiting uploads from filling an HTTP/2 connection's flow-control window, and allows retries. A call that has its permit
-//! reads the file as it grows.
+//! The proxy reads every upload immediately, even before its call has a permit. This lets it notice when the
+//! caller hangs up, keeps waiting uploads from filling an HTTP/2 connection's flow-control window, and allows
+//! retries. A call that has its permit reads the file as it grows.
 
 use std::{
     env,
@@ -39,8 +39,8 @@ use crate::parts::{
 /// How many bytes are read from the file at a time.
 const READ_BYTES: u64 = 128 << 10;
 
-/// Each temporary file counts as at least this many bytes against the disk space for uploads, which bounds the number of open
-/// files.
+/// Each temporary file counts as at least this many bytes against the disk space for uploads, which bounds
+/// the number of open files.
 pub(super) const FILE_BYTES_MIN: u64 = 512 << 10;
 
 /// An upload in a temporary file. One task writes it, and each try of the call reads it from the start.
@@ -50,7 +50,8 @@ pub struct Spool {
     progress: watch::Receiver<Progress>,
     /// Notified when a reader needs the body, which ends the writer's initial delay.
     is_wanted: Arc<Notify>,
-    /// The task that fills the file. Dropping the last clone of the spool aborts it and releases the reserved disk space.
+    /// The task that fills the file. Dropping the last clone of the spool aborts it and releases the reserved
+    /// disk space.
     _writer: Arc<AbortOnDropHandle<Reservation>>,
 }
 
@@ -71,8 +72,9 @@ pub fn create_file(directory: &Path) -> io::Result<File> {
 }
 
 impl Spool {
-    /// Starts to copy the request body into `file`, after `delay` or as soon as the body is to be sent to the vendor.
-    /// The delay holds back `100 Continue`, so that a caller need not upload the body of a call that is rejected immediately.
+    /// Starts to copy the request body into `file`, after `delay` or as soon as the body is to be sent to the
+    /// vendor. The delay holds back `100 Continue`, so that a caller need not upload the body of a call that
+    /// is rejected immediately.
     pub fn start(body: Buffered, file: File, mut space: Reservation, delay: Duration) -> Spool {
         let file = Arc::new(file);
         let is_wanted = Arc::new(Notify::new());
@@ -85,7 +87,8 @@ impl Spool {
             }
             let end = copy(body, &writer_file, &mut space, &sender).await;
             sender.send_modify(|progress| progress.end = Some(end));
-            // Return the disk space reservation as the task's result, so that it is held until the spool is dropped.
+            // Return the disk space reservation as the task's result, so that it is held until the spool is
+            // dropped.
             space
         });
         Spool { file, progress, is_wanted, _writer: Arc::new(AbortOnDropHandle::new(writer)) }
@@ -127,8 +130,8 @@ impl Spool {
     }
 }
 
-/// Writes the body to the file, and returns its trailers. Grows the disk reservation `space` as needed. Fails if the body
-/// contains a Tollgate token, which the vendor must not see.
+/// Writes the body to the file, and returns its trailers. Grows the disk reservation `space` as needed. Fails
+/// if the body contains a Tollgate token, which the vendor must not see.
 async fn copy(
     mut body: Buffered,
     file: &Arc<File>,
@@ -153,7 +156,8 @@ async fn copy(
         }
         write_at(file.clone(), offset, data).await?;
 
-        // Hold back trailing bytes that may begin a Tollgate token, so that no part of such a token reaches the vendor.
+        // Hold back trailing bytes that may begin a Tollgate token, so that no part of such a token reaches
+        // the vendor.
         progress.send_modify(|progress| progress.readable = written - scanner.undecided_bytes() as u64);
     };
     if let Some(trailers) = &trailers {

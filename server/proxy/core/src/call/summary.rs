@@ -1,5 +1,5 @@
-//! The summary of a call, for traces, the access log and response headers. It omits the path, query and headers,
-//! because they can contain secrets.
+//! The summary of a call, for traces, the access log and response headers. It omits the path, query and
+//! headers, because they can contain secrets.
 
 use std::{fmt::Write, mem, sync::Arc, time::Duration};
 
@@ -41,7 +41,8 @@ pub struct Summary {
     pub(crate) refused: u32,
     /// The value of the header `Tollgate-Remaining`, such as `ten-seconds=189, daily=624999`.
     pub(crate) remaining: String,
-    /// Headers such as `x-should-retry`. They are set to `false` on the proxy's own error, so that SDKs do not retry it.
+    /// Headers such as `x-should-retry`. They are set to `false` on the proxy's own error, so that SDKs do
+    /// not retry it.
     pub(crate) should_retry_headers: Vec<HeaderName>,
 }
 
@@ -51,7 +52,8 @@ impl Summary {
         self.source.name()
     }
 
-    /// Records a granted permit, and builds `Tollgate-Remaining`. Shadow limits are left out, because they are not enforced.
+    /// Records a granted permit, and builds `Tollgate-Remaining`. Shadow limits are left out, because they
+    /// are not enforced.
     pub(crate) fn record_grant(&mut self, permit_id: &str, usage: &[LimitUsage]) {
         permit_id.clone_into(&mut self.permit_id);
         self.remaining.clear();
@@ -63,8 +65,8 @@ impl Summary {
         }
     }
 
-    /// Records the call in the metrics, and adds the proxy's headers to its response. A `Refusal` is the proxy's own error, and
-    /// becomes the response.
+    /// Records the call in the metrics, and adds the proxy's headers to its response. A `Refusal` is the
+    /// proxy's own error, and becomes the response.
     pub(crate) fn close(
         &mut self,
         answer: Result<Response<Body>, Refusal>,

@@ -1,8 +1,9 @@
-//! The body of a request. A small body is buffered in memory, and a large body is written to a [`Spool`], a temporary file.
-//! If it is too large even for that, or no file can be created, it stays unread on the caller's connection until it is sent.
+//! The body of a request. A small body is buffered in memory, and a large body is written to a [`Spool`], a
+//! temporary file. If it is too large even for that, or no file can be created, it stays unread on the
+//! caller's connection until it is sent.
 //!
-//! Memory and disk space come from shared budgets, the "capacities". `reserve(0)` starts an empty reservation, and `try_grow_to` grows
-//! it.
+//! Memory and disk space come from shared budgets, the "capacities". `reserve(0)` starts an empty
+//! reservation, and `try_grow_to` grows it.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -36,20 +37,22 @@ const SMALL_BYTES: usize = 64 << 10;
 /// The largest LLM prompt or batch that is buffered in memory. A larger one is written to disk.
 const PROMPT_BYTES: usize = 4 << 20;
 
-/// A request body whose declared length exceeds this is not stored on disk. The proxy reads it only once the call has a permit.
+/// A request body whose declared length exceeds this is not stored on disk. The proxy reads it only once the
+/// call has a permit.
 ///
-/// The caller may disconnect unnoticed while the call waits. That is harmless: a body this large cannot fit in the socket
-/// buffers, so the vendor gets an incomplete request.
+/// The caller may disconnect unnoticed while the call waits. That is harmless: a body this large cannot fit
+/// in the socket buffers, so the vendor gets an incomplete request.
 const SPOOL_BYTES_MAX: u64 = 1 << 30;
 
 /// The timeout for receiving a whole small body, or the next chunk of a large body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A body without a declared length is written to disk like a large body, if it has not ended within this time.
+/// A body without a declared length is written to disk like a large body, if it has not ended within this
+/// time.
 const STREAM_AFTER: Duration = Duration::from_millis(100);
 
-/// How long to delay `100 Continue`, so that a caller need not upload the body of a call that is rejected immediately. curl
-/// uploads anyway after a second.
+/// How long to delay `100 Continue`, so that a caller need not upload the body of a call that is rejected
+/// immediately. curl uploads anyway after a second.
 const CONTINUE_AFTER: Duration = Duration::from_millis(500);
 
 pub struct Upload {
@@ -67,7 +70,8 @@ enum Content {
     Unread(Buffered),
 }
 
-/// Decides how many bytes of a body are buffered, and from which memory budget. Bodies that the proxy must inspect get more room.
+/// Decides how many bytes of a body are buffered, and from which memory budget. Bodies that the proxy must
+/// inspect get more room.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BufferKind {
     /// For a body that is only forwarded, or a short LLM prompt.
@@ -96,8 +100,8 @@ impl BufferKind {
 }
 
 impl Upload {
-    /// Reads a small body into memory, or starts to write a large body to disk. If the body is a form that contains
-    /// `callers_token`, removes the token and updates `Content-Length` in `headers`.
+    /// Reads a small body into memory, or starts to write a large body to disk. If the body is a form that
+    /// contains `callers_token`, removes the token and updates `Content-Length` in `headers`.
     pub async fn read(
         context: &Context,
         body: Body,
@@ -131,8 +135,9 @@ impl Upload {
         // The body is not all in memory, so it goes to disk.
         let has_begun = body.bytes_read() > 0;
         let length = length.unwrap_or(body.bytes_read() as u64);
-        // If a body within `bytes_max` was not buffered, memory has run out. Reject the call if its route needs a value from the
-        // body, such as a chat channel, because it would otherwise bypass the limits that count by that value.
+        // If a body within `bytes_max` was not buffered, memory has run out. Reject the call if its route
+        // needs a value from the body, such as a chat channel, because it would otherwise bypass the limits
+        // that count by that value.
         if buffer == BufferKind::ReadByRoute && length <= bytes_max as u64 {
             return Err(no_room());
         }
@@ -140,8 +145,8 @@ impl Upload {
         Ok(Upload { content: start_spooling(context, body, length, delay)?, length, spooled_prompt: None })
     }
 
-    /// Wraps a fully buffered body. A Tollgate token must not reach the vendor, so this removes the caller's token from a form,
-    /// and rejects any other body that contains a token.
+    /// Wraps a fully buffered body. A Tollgate token must not reach the vendor, so this removes the caller's
+    /// token from a form, and rejects any other body that contains a token.
     fn from_whole_body(
         mut body: Buffered,
         headers: &mut HeaderMap,
@@ -246,8 +251,8 @@ impl Upload {
         }
     }
 
-    /// Returns the body for one attempt. A body in memory or on disk stays available for retries, but an unread body is moved
-    /// out.
+    /// Returns the body for one attempt. A body in memory or on disk stays available for retries, but an
+    /// unread body is moved out.
     pub fn take(&mut self) -> Buffered {
         match &mut self.content {
             // A whole body can always be copied.
@@ -265,7 +270,8 @@ impl Upload {
     }
 }
 
-/// Removes the caller's Tollgate token from a form. `None` if the body is not a form, or if the token cannot be removed.
+/// Removes the caller's Tollgate token from a form. `None` if the body is not a form, or if the token cannot
+/// be removed.
 fn form_without_token(body: &[u8], headers: &HeaderMap, callers_token: Option<&str>) -> Option<String> {
     if !media_type(headers).eq_ignore_ascii_case("application/x-www-form-urlencoded") {
         return None;
@@ -284,7 +290,8 @@ fn start_spooling(
     if length > SPOOL_BYTES_MAX {
         return Ok(Content::Unread(body));
     }
-    // Reserve disk space as the bytes arrive, so that a caller cannot use up the space for uploads by declaring a large length.
+    // Reserve disk space as the bytes arrive, so that a caller cannot use up the space for uploads by
+    // declaring a large length.
     let mut space = context.capacities.spool.reserve(0);
     if !context.capacities.spool.has(length) || !space.try_grow_to(spool::FILE_BYTES_MIN) {
         return Err(no_room());

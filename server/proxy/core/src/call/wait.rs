@@ -1,9 +1,10 @@
-//! Bounds how long a call waits. One deadline covers all phases of the call, such as checking its token and getting a permit. In
-//! every phase, shutdown ends the wait, and the metrics count the call as waiting.
+//! Bounds how long a call waits. One deadline covers all phases of the call, such as checking its token and
+//! getting a permit. In every phase, shutdown ends the wait, and the metrics count the call as waiting.
 //!
-//! A vendor call is wasted if its caller times out before the response arrives, so the wait also respects the caller's timeout.
-//! That is either announced in a header, or estimated from when the same program has disconnected before (`upstream.hang_ups`).
-//! An estimate is *confirmed* once calls have disconnected at different moments, which one stopped process cannot explain.
+//! A vendor call is wasted if its caller times out before the response arrives, so the wait also respects the
+//! caller's timeout. That is either announced in a header, or estimated from when the same program has
+//! disconnected before (`upstream.hang_ups`). An estimate is *confirmed* once calls have disconnected at
+//! different moments, which one stopped process cannot explain.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -31,15 +32,16 @@ const COUNTS_AFTER: Duration = Duration::from_millis(100);
 /// Headers in which SDKs announce their timeout, in seconds.
 const TIMEOUT_HEADERS: [&str; 2] = ["x-stainless-read-timeout", "x-stainless-timeout"];
 
-/// The deadline and wait state of one call. Dropping it before [`end`](Wait::end) records that the caller hung up.
+/// The deadline and wait state of one call. Dropping it before [`end`](Wait::end) records that the caller
+/// hung up.
 pub struct Wait {
     upstream: Arc<Upstream>,
     pub(crate) arrived: Instant,
     /// The longest wait that the operator allows.
     configured_max: Duration,
     stated: StatedTimeouts,
-    /// Identifies the calling program. The proxy estimates each program's timeout from how long it waits before it disconnects.
-    /// `None` until the call's consumer is known.
+    /// Identifies the calling program. The proxy estimates each program's timeout from how long it waits
+    /// before it disconnects. `None` until the call's consumer is known.
     caller: Option<Caller>,
     /// How long the vendor may take to respond. The caller's timeout has to cover that, too.
     response_time: Duration,
@@ -50,8 +52,8 @@ pub struct Wait {
     background: Option<BackgroundWait>,
 }
 
-/// The wait settings of a call for which no client is connected, such as a deferred call. Client timeouts do not apply to it, and
-/// the metrics do not count it as waiting.
+/// The wait settings of a call for which no client is connected, such as a deferred call. Client timeouts do
+/// not apply to it, and the metrics do not count it as waiting.
 pub struct BackgroundWait {
     /// Ends the call's waits, but not an attempt in flight.
     pub stop: CancellationToken,
@@ -92,7 +94,8 @@ impl Wait {
         self.configured_max = route.max_wait.unwrap_or(self.configured_max);
     }
 
-    /// Identifies the caller by consumer and user agent, because tools that share a consumer may have different timeouts.
+    /// Identifies the caller by consumer and user agent, because tools that share a consumer may have
+    /// different timeouts.
     pub fn identify(&mut self, consumer: &str, headers: &HeaderMap, response_time: Duration) {
         if self.has_caller() {
             self.caller = Some(Caller::new(consumer, text(headers, USER_AGENT.as_str()).unwrap_or("")));
@@ -100,7 +103,8 @@ impl Wait {
         self.response_time = response_time;
     }
 
-    /// The time at which the call must stop waiting, according to the configuration and the request's headers.
+    /// The time at which the call must stop waiting, according to the configuration and the request's
+    /// headers.
     pub fn deadline(&self) -> Instant {
         let max_wait = match &self.background {
             Some(background) => background.max_wait,
@@ -124,8 +128,8 @@ impl Wait {
         self.deadline().max(Instant::now() + DECISION_TIME)
     }
 
-    /// How much longer the call may wait. Normally this is the time until its deadline. It is less if the caller is known to time
-    /// out sooner, judging by its earlier disconnects.
+    /// How much longer the call may wait. Normally this is the time until its deadline. It is less if the
+    /// caller is known to time out sooner, judging by its earlier disconnects.
     pub fn remaining(&self) -> Duration {
         let mut end = self.deadline();
         if let Some(caller) = self.caller
@@ -136,26 +140,28 @@ impl Wait {
         end.saturating_duration_since(Instant::now())
     }
 
-    /// When a call of low priority stops waiting for its turn: half-way to the latest time at which it can be sent, if its caller
-    /// has announced a timeout or has hung up before. A turn is not worth a failed call.
+    /// When a call of low priority stops waiting for its turn: half-way to the latest time at which it can be
+    /// sent, if its caller has announced a timeout or has hung up before. A turn is not worth a failed call.
     pub(crate) fn skips_turn_at(&self) -> Option<Instant> {
         let hung_up_after = self.upstream.hang_ups.shortest(self.caller?);
         let timeout = self.stated.sdk_timeout.into_iter().chain(hung_up_after).min()?;
         Some(self.arrived + wait_within(timeout, self.response_time) / 2)
     }
 
-    /// Awaits the future `phase`, which must enforce the call's deadline itself. Fails if the proxy shuts down.
+    /// Awaits the future `phase`, which must enforce the call's deadline itself. Fails if the proxy shuts
+    /// down.
     pub async fn unless_shutdown<T>(&self, phase: impl Future<Output = T>) -> Result<T, Refusal> {
         self.counted_after(COUNTS_AFTER, phase).await
     }
 
-    /// Like [`unless_shutdown`](Wait::unless_shutdown), but the metrics count the call as waiting immediately. Use it for waits in the cluster's
-    /// queue.
+    /// Like [`unless_shutdown`](Wait::unless_shutdown), but the metrics count the call as waiting
+    /// immediately. Use it for waits in the cluster's queue.
     pub async fn in_queue<T>(&self, phase: impl Future<Output = T>) -> Result<T, Refusal> {
         self.counted_after(Duration::ZERO, phase).await
     }
 
-    /// Awaits the future `phase` until the instant `end`. Returns `None` on timeout, and fails if the proxy shuts down.
+    /// Awaits the future `phase` until the instant `end`. Returns `None` on timeout, and fails if the proxy
+    /// shuts down.
     pub async fn until<T>(&self, end: Instant, phase: impl Future<Output = T>) -> Result<Option<T>, Refusal> {
         let mut phase = pin!(phase);
         match phase.as_mut().now_or_never() {
@@ -164,11 +170,12 @@ impl Wait {
         }
     }
 
-    /// Awaits `phase`, and counts the call as waiting after `delay`. Fails on shutdown, or if a background call is stopped.
+    /// Awaits `phase`, and counts the call as waiting after `delay`. Fails on shutdown, or if a background
+    /// call is stopped.
     async fn counted_after<T>(&self, delay: Duration, phase: impl Future<Output = T>) -> Result<T, Refusal> {
         let phase = pin!(phase);
-        // This future counts the call as waiting, and completes only on a stop. Most phases complete immediately, so that it is
-        // never polled, and creates no timer.
+        // This future counts the call as waiting, and completes only on a stop. Most phases complete
+        // immediately, so that it is never polled, and creates no timer.
         let stopped = async {
             if let Some(background) = &self.background {
                 return background.stop.cancelled().await;
@@ -192,22 +199,24 @@ impl Wait {
         timeout.is_some_and(|timeout| self.latest_send_time(timeout) <= Instant::now())
     }
 
-    /// Whether an average response of `endpoint` would now arrive after the timeout that the caller has announced. The deadline
-    /// allows only for the response times that were known when the call arrived, and a new proxy knows none.
+    /// Whether an average response of `endpoint` would now arrive after the timeout that the caller has
+    /// announced. The deadline allows only for the response times that were known when the call arrived, and
+    /// a new proxy knows none.
     pub fn would_miss_announced_timeout(&self, endpoint: &str) -> bool {
         let Some(timeout) = self.stated.sdk_timeout else { return false };
         self.has_caller()
             && self.arrived.elapsed() > wait_within(timeout, self.upstream.response_times.mean(endpoint))
     }
 
-    /// Waits until the caller would probably time out before a response arrives. The proxy may infer the caller's timeout
-    /// during this wait.
+    /// Waits until the caller would probably time out before a response arrives. The proxy may infer the
+    /// caller's timeout during this wait.
     pub async fn sleep_until_too_late(&self) {
         let Some(caller) = self.caller else { return std::future::pending().await };
         let mut changes = self.upstream.hang_ups.changes(caller);
         while !self.would_miss_estimated_timeout() {
             let timeout = self.upstream.hang_ups.timeout(caller);
-            // Without a known timeout, sleep longer than any call can wait, so that only a new estimate wakes the loop.
+            // Without a known timeout, sleep longer than any call can wait, so that only a new estimate wakes
+            // the loop.
             let wake_at =
                 timeout.map_or(self.arrived + 2 * WAIT_MAX, |timeout| self.latest_send_time(timeout));
             tokio::select! {
@@ -217,11 +226,13 @@ impl Wait {
         }
     }
 
-    /// Checks whether the caller really has the timeout that the proxy has estimated, by holding the call until that time has
-    /// passed. If the caller disconnects, the estimate is confirmed, and no vendor call was wasted.
+    /// Checks whether the caller really has the timeout that the proxy has estimated, by holding the call
+    /// until that time has passed. If the caller disconnects, the estimate is confirmed, and no vendor call
+    /// was wasted.
     ///
-    /// Returns whether the call may go on: true if there is no estimate, or if the caller has stayed and so disproved it. Returns
-    /// false if the call's deadline comes first, and immediately if the estimate is already confirmed.
+    /// Returns whether the call may go on: true if there is no estimate, or if the caller has stayed and so
+    /// disproved it. Returns false if the call's deadline comes first, and immediately if the estimate is
+    /// already confirmed.
     pub async fn try_to_outlast_estimated_timeout(&self) -> Result<bool, Refusal> {
         let Some(caller) = self.caller else { return Ok(true) };
         let hang_ups = &self.upstream.hang_ups;
@@ -268,8 +279,8 @@ impl StatedTimeouts {
         Ok(StatedTimeouts { max_wait, sdk_timeout })
     }
 
-    /// The allowed wait: the smallest of the configured maximum, `Tollgate-Max-Wait`, and the SDK's timeout minus a margin for
-    /// the vendor's response.
+    /// The allowed wait: the smallest of the configured maximum, `Tollgate-Max-Wait`, and the SDK's timeout
+    /// minus a margin for the vendor's response.
     fn wait(self, configured_max: Duration, response_time: Duration) -> Duration {
         let announced = self.sdk_timeout.map(|timeout| {
             // A fifth of the timeout, raised to one second unless that is more than half of it.
@@ -294,7 +305,8 @@ fn parse_seconds(value: &str) -> Option<Duration> {
 
 /// How long a call can wait for a permit and still get the vendor's response before the caller's `timeout`.
 ///
-/// The vendor's `response_time` is a pessimistic estimate, so the call may always wait for at least a fifth of `timeout`.
+/// The vendor's `response_time` is a pessimistic estimate, so the call may always wait for at least a fifth
+/// of `timeout`.
 fn wait_within(timeout: Duration, response_time: Duration) -> Duration {
     timeout.saturating_sub(response_time).max(timeout / 5)
 }
@@ -305,8 +317,8 @@ mod tests {
 
     #[test]
     fn a_call_waits_for_the_shortest_of_its_timeouts() {
-        // The configured maximum is 60 s. An SDK timeout of 20 s leaves 16 s after its margin of a fifth, or 11 s if the vendor
-        // takes 9 s, but never less than a fifth (4 s).
+        // The configured maximum is 60 s. An SDK timeout of 20 s leaves 16 s after its margin of a fifth, or
+        // 11 s if the vendor takes 9 s, but never less than a fifth (4 s).
         for (stated, response_seconds, millis) in [
             (&[][..], 0, 60_000),
             (&[("tollgate-max-wait", "2.5")], 9, 2_500),

@@ -1,11 +1,12 @@
-//! Cache invalidation for calls that change data. Once the caller has the response to a write, no proxy serves a response that
-//! was cached before that write.
+//! Cache invalidation for calls that change data. Once the caller has the response to a write, no proxy
+//! serves a response that was cached before that write.
 //!
-//! The write is reported to the cluster twice. The first report *announces* it before it is sent, which suspends caching for the
-//! affected records. The second says that it has ended. If the proxy dies in between, the suspension expires by itself.
+//! The write is reported to the cluster twice. The first report *announces* it before it is sent, which
+//! suspends caching for the affected records. The second says that it has ended. If the proxy dies in
+//! between, the suspension expires by itself.
 //!
-//! The cluster replies to each report with the record's cache version before and after it. That shows whether another write came
-//! in between, which the route setting `skip_repeats` needs to know.
+//! The cluster replies to each report with the record's cache version before and after it. That shows whether
+//! another write came in between, which the route setting `skip_repeats` needs to know.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,22 +25,24 @@ use crate::{
     state::{cache::prefix, instance::Instance, waiting::DECISION_TIME},
 };
 
-/// After a timeout, a disconnect or a server error, the vendor may still carry out a call that changes data. The proxy assumes
-/// that this happens within this time, or never.
+/// After a timeout, a disconnect or a server error, the vendor may still carry out a call that changes data.
+/// The proxy assumes that this happens within this time, or never.
 const APPLIED_WITHIN: Duration = Duration::from_secs(60);
 
-/// The pauses between repeated cache invalidations for a call that changes the vendor's data. They add up to [`APPLIED_WITHIN`].
+/// The pauses between repeated cache invalidations for a call that changes the vendor's data. They add up to
+/// [`APPLIED_WITHIN`].
 ///
-/// The proxy repeats the invalidation if it failed, or if the call's outcome is unknown. Proxies of version 0.3.0 keep caching
-/// while the call is in flight, so each repetition also removes the responses that they have cached since.
+/// The proxy repeats the invalidation if it failed, or if the call's outcome is unknown. Proxies of version
+/// 0.3.0 keep caching while the call is in flight, so each repetition also removes the responses that they
+/// have cached since.
 const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(5), Duration::from_secs(55)];
 
-/// How often the proxy tells the cluster that a slow write to the vendor is still in flight, so that caching of the affected
-/// records stays suspended.
+/// How often the proxy tells the cluster that a slow write to the vendor is still in flight, so that caching
+/// of the affected records stays suspended.
 const RENEW_EVERY: Duration = Duration::from_secs(30);
 
-/// A call in flight that changes the vendor's data. If it is dropped before [`end`](Write::end), its end is reported to the
-/// cluster in the background.
+/// A call in flight that changes the vendor's data. If it is dropped before [`end`](Write::end), its end is
+/// reported to the cluster in the background.
 pub struct Write {
     instance: Arc<Instance>,
     id: u64,
@@ -49,12 +52,14 @@ pub struct Write {
     record_names: Vec<String>,
     /// Whether the vendor applies the write only after a successful response.
     starts_job: bool,
-    /// Whether the proxy may have told the cluster that this write has begun. The cluster then suspends caching, so the proxy
-    /// must also tell it when the write ends.
+    /// Whether the proxy may have told the cluster that this write has begun. The cluster then suspends
+    /// caching, so the proxy must also tell it when the write ends.
     is_announced: bool,
-    /// Whether an attempt may have reached the vendor. Like `is_announced`, it is cleared once no further report is needed.
+    /// Whether an attempt may have reached the vendor. Like `is_announced`, it is cleared once no further
+    /// report is needed.
     was_sent: bool,
-    /// The number of attempts of this write whose outcome is unknown, so that the vendor may still apply them.
+    /// The number of attempts of this write whose outcome is unknown, so that the vendor may still apply
+    /// them.
     attempts_in_doubt: u32,
     /// The task that keeps caching suspended during a slow write. Dropping the handle stops it.
     renewal: Option<AbortOnDropHandle<()>>,
@@ -63,7 +68,8 @@ pub struct Write {
 }
 
 impl Write {
-    /// Stores a new `Write` in `call.sharing.write`, and announces it to the cluster unless it is known that no proxy caches.
+    /// Stores a new `Write` in `call.sharing.write`, and announces it to the cluster unless it is known that
+    /// no proxy caches.
     pub async fn begin(call: &mut Call) -> Result<(), Refusal> {
         let write = call.sharing.write.insert(Write {
             instance: call.instance.clone(),
@@ -104,8 +110,8 @@ impl Write {
         }
     }
 
-    /// Adds the record ids in the vendor's response to the ids whose cached responses are invalidated. The id in the request may
-    /// be only an alias, for example after two records were merged.
+    /// Adds the record ids in the vendor's response to the ids whose cached responses are invalidated. The id
+    /// in the request may be only an alias, for example after two records were merged.
     pub fn add_ids_from_response(&mut self, other_ids: impl FnOnce() -> Vec<String>) {
         if self.is_announced
             && let Some(records) = &mut self.records
@@ -114,7 +120,8 @@ impl Write {
         }
     }
 
-    /// Records the response to an attempt. The attempt stays in doubt if its status means that the vendor may apply it later.
+    /// Records the response to an attempt. The attempt stays in doubt if its status means that the vendor may
+    /// apply it later.
     pub fn record_response(&mut self, status: StatusCode) {
         let may_still_apply = status.is_server_error()
             || matches!(status, StatusCode::ACCEPTED | StatusCode::REQUEST_TIMEOUT)
@@ -129,14 +136,15 @@ impl Write {
         self.attempts_in_doubt -= 1;
     }
 
-    /// Reports the end of the write to the cluster, so that stale cached responses are invalidated before the caller gets its
-    /// response. Waits only briefly if the cluster is unavailable.
+    /// Reports the end of the write to the cluster, so that stale cached responses are invalidated before the
+    /// caller gets its response. Waits only briefly if the cluster is unavailable.
     ///
-    /// Returns the record's new cache version if this write is certainly the last one that the vendor has applied to it.
+    /// Returns the record's new cache version if this write is certainly the last one that the vendor has
+    /// applied to it.
     pub async fn end(mut self) -> Option<u64> {
         self.renewal = None;
-        // Wait for the cluster only if the call was sent to the vendor. An unsent call may have been rejected because the cluster
-        // is down, so `drop` reports its end in the background.
+        // Wait for the cluster only if the call was sent to the vendor. An unsent call may have been rejected
+        // because the cluster is down, so `drop` reports its end in the background.
         if !self.was_sent {
             return None;
         }
@@ -164,8 +172,9 @@ impl Write {
         was_only_write.then_some(response.version)
     }
 
-    /// Ends the write when `response` is complete. The vendor may still be writing while the body streams, so caching stays
-    /// suspended until after the body ends. Also returns the version from [`end`](Write::end), if the write ends at once.
+    /// Ends the write when `response` is complete. The vendor may still be writing while the body streams, so
+    /// caching stays suspended until after the body ends. Also returns the version from [`end`](Write::end),
+    /// if the write ends at once.
     pub async fn end_with(
         mut self,
         response: Response<Body>,
@@ -174,7 +183,8 @@ impl Write {
         if is_complete || !self.is_announced {
             return (response, self.end().await);
         }
-        // The caller gets the headers now, so its next read must not share the response of a read that is already in flight.
+        // The caller gets the headers now, so its next read must not share the response of a read that is
+        // already in flight.
         self.instance.flights.record_write();
         // The body may break off, so treat the outcome as unknown.
         self.attempts_in_doubt += 1;
@@ -189,7 +199,8 @@ impl Write {
         (response, None)
     }
 
-    /// Whether the cluster must learn of the end. Even if the start was not announced, a proxy may have begun to cache since.
+    /// Whether the cluster must learn of the end. Even if the start was not announced, a proxy may have begun
+    /// to cache since.
     fn needs_report(&self) -> bool {
         self.is_announced || (self.was_sent && !is_uncached(&self.instance))
     }
@@ -217,7 +228,8 @@ impl Write {
 
 impl Drop for Write {
     fn drop(&mut self) {
-        // `flights` has the reads in flight. They began before this write ended, so later reads must not share their responses.
+        // `flights` has the reads in flight. They began before this write ended, so later reads must not
+        // share their responses.
         self.instance.flights.record_write();
         if self.needs_report() {
             tokio::spawn(report_until_applied(self.instance.clone(), self.final_invalidation()));
@@ -228,13 +240,14 @@ impl Drop for Write {
 async fn keep_suspended(instance: Arc<Instance>, invalidation: Invalidation) {
     loop {
         sleep(RENEW_EVERY).await;
-        // The error can be ignored: if the cluster stays unavailable, the final report of this write fails too, and logs a
-        // warning.
+        // The error can be ignored: if the cluster stays unavailable, the final report of this write fails
+        // too, and logs a warning.
         let _ = invalidation.clone().report(&instance, DECISION_TIME).await;
     }
 }
 
-/// Repeats a write's final report after each of `PAUSES`, until no proxy caches or the vendor can no longer apply the write.
+/// Repeats a write's final report after each of `PAUSES`, until no proxy caches or the vendor can no longer
+/// apply the write.
 async fn report_until_applied(instance: Arc<Instance>, mut invalidation: Invalidation) {
     for pause in PAUSES {
         sleep(pause).await;

@@ -1,9 +1,11 @@
-//! Reads an upstream's `[[upstream.credential]]` tables, which say where the proxy gets the secrets for a vendor.
+//! Reads an upstream's `[[upstream.credential]]` tables, which say where the proxy gets the secrets for a
+//! vendor.
 //!
-//! An upstream may serve many customers, its "tenants". Each then has its own secrets: in files with `{tenant}` in their path, or
-//! submitted through the proxy's API, which is called "connecting" the tenant.
+//! An upstream may serve many customers, its "tenants". Each then has its own secrets: in files with
+//! `{tenant}` in their path, or submitted through the proxy's API, which is called "connecting" the tenant.
 //!
-//! A credential is either a fixed secret or an OAuth "grant": an authorization with which the proxy gets access tokens.
+//! A credential is either a fixed secret or an OAuth "grant": an authorization with which the proxy gets
+//! access tokens.
 
 use std::{ops::RangeInclusive, str::FromStr, time::Duration};
 
@@ -29,7 +31,8 @@ pub struct CredentialConfig {
     /// The name under which the resource counts this credential's calls. Empty if the resource names no keys.
     pub key: String,
     pub source: Source,
-    /// Where the credential goes in a request, such as a header or a query parameter. `None` leaves the choice to the preset.
+    /// Where the credential goes in a request, such as a header or a query parameter. `None` leaves the
+    /// choice to the preset.
     pub placement: Option<Placement>,
 }
 
@@ -62,7 +65,8 @@ pub struct OAuthConfig {
     pub is_reusable: bool,
     /// The tenant that the grant is for. Empty if all calls share the grant.
     pub tenant: String,
-    /// The version at which the tenant was last removed, or 0. It tells apart customers who have had the same name.
+    /// The version at which the tenant was last removed, or 0. It tells apart customers who have had the same
+    /// name.
     pub removed_at: u64,
 }
 
@@ -92,13 +96,15 @@ enum GrantType<'c> {
 }
 
 impl CredentialConfig {
-    /// Whether tenants get different credentials, if only because of a setting such as `subject = "{tenant}@example.com"`.
+    /// Whether tenants get different credentials, if only because of a setting such as
+    /// `subject = "{tenant}@example.com"`.
     pub fn varies_by_tenant(&self) -> bool {
         self.secrets().any(SecretSource::varies_by_tenant)
             || matches!(&self.source, Source::OAuth(oauth) if oauth.token_url.has_tenant_in_target())
     }
 
-    /// Whether each tenant must supply a secret, in its own file or by being connected. An invented tenant then has no credential.
+    /// Whether each tenant must supply a secret, in its own file or by being connected. An invented tenant
+    /// then has no credential.
     pub fn needs_secret_from_tenant(&self) -> bool {
         self.secrets().any(SecretSource::needs_secret_per_tenant)
     }
@@ -152,7 +158,8 @@ impl CredentialConfig {
 }
 
 impl OAuthConfig {
-    /// The settings of one tenant's grant. `resolve` maps a field's name and its configured source to the tenant's source.
+    /// The settings of one tenant's grant. `resolve` maps a field's name and its configured source to the
+    /// tenant's source.
     fn for_tenant(
         &self,
         tenant: &Tenant,
@@ -196,8 +203,9 @@ impl OAuthConfig {
         }
     }
 
-    /// Finds a secret that all tenants share although each needs its own, and returns its TOML key. With such a secret, all
-    /// tenants would use one refresh token, or a caller could invent a tenant and have the secret sent to that tenant's host.
+    /// Finds a secret that all tenants share although each needs its own, and returns its TOML key. With such
+    /// a secret, all tenants would use one refresh token, or a caller could invent a tenant and have the
+    /// secret sent to that tenant's host.
     fn wrongly_shared(&self) -> Option<&'static str> {
         match self.grant_type() {
             GrantType::RefreshToken(refresh_token) => {
@@ -280,7 +288,8 @@ impl OAuthConfig {
     }
 }
 
-/// Whether any tenant can use this source without supplying a secret. That includes literal text that contains `{tenant}`.
+/// Whether any tenant can use this source without supplying a secret. That includes literal text that
+/// contains `{tenant}`.
 fn is_shared(source: &SecretSource) -> bool {
     !source.needs_secret_per_tenant()
 }

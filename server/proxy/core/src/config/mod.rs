@@ -1,4 +1,5 @@
-//! The proxy's configuration: process-wide settings, and the upstreams from the command line and the configuration file.
+//! The proxy's configuration: process-wide settings, and the upstreams from the command line and the
+//! configuration file.
 
 mod credential;
 mod selector;
@@ -16,8 +17,8 @@ pub use self::{
 };
 use tollgate_net::secret::SecretSource;
 
-/// The allowed range of a route's `cache` setting. It matches the range of times for which the cluster can store a cached
-/// response.
+/// The allowed range of a route's `cache` setting. It matches the range of times for which the cluster can
+/// store a cached response.
 const CACHE_FOR: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(5)..=Duration::from_secs(30 * 86_400);
 
@@ -68,7 +69,8 @@ pub struct UpstreamConfig {
     pub listen: Option<SocketAddr>,
     /// A host name under which only this upstream is served, without a path prefix.
     pub(crate) host: Option<String>,
-    /// The path prefix at the proxy, without outer slashes. `None` uses the resource's name, and an empty path is the root.
+    /// The path prefix at the proxy, without outer slashes. `None` uses the resource's name, and an empty
+    /// path is the root.
     pub(crate) path: Option<String>,
     /// What selects the instance of a template. The default depends on the preset.
     pub(crate) selector: Option<Selector>,
@@ -94,7 +96,8 @@ impl UpstreamConfig {
         if path.is_empty() { String::new() } else { format!("/{path}") }
     }
 
-    /// Whether the resource is a template such as `hubspot/*`, which has a separate instance for each tenant or LLM model.
+    /// Whether the resource is a template such as `hubspot/*`, which has a separate instance for each tenant
+    /// or LLM model.
     pub fn is_template(&self) -> bool {
         self.resource.ends_with("/*")
     }
@@ -138,7 +141,8 @@ impl FromStr for UpstreamConfig {
     }
 }
 
-/// Checks that an upstream's path is a valid resource name. Such a path cannot collide with the proxy's own `/_webhooks`.
+/// Checks that an upstream's path is a valid resource name. Such a path cannot collide with the proxy's own
+/// `/_webhooks`.
 fn check_path(path: &str) -> Result<(), String> {
     if path.len() <= PATH_BYTES_MAX && path.split('/').all(is_segment) {
         return Ok(());

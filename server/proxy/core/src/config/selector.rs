@@ -20,7 +20,8 @@ pub struct Selector {
 #[derive(Default)]
 pub struct Selection<'a> {
     pub tenant: Option<&'a str>,
-    /// The family of the call's LLM model: the models that share their limits, such as all snapshots of `gpt-4o`.
+    /// The family of the call's LLM model: the models that share their limits, such as all snapshots of
+    /// `gpt-4o`.
     pub family: Option<String>,
 }
 
@@ -34,7 +35,8 @@ impl Selector {
 }
 
 impl Selection<'_> {
-    /// The name of the instance, such as `openai/acme/gpt-4o` for `openai/*`. A resource that is no template keeps its name.
+    /// The name of the instance, such as `openai/acme/gpt-4o` for `openai/*`. A resource that is no template
+    /// keeps its name.
     pub fn name<'r>(&self, resource: &'r str) -> Cow<'r, str> {
         let Some(prefix) = resource.strip_suffix("/*") else { return resource.into() };
         let segments: Vec<_> =
@@ -43,8 +45,8 @@ impl Selection<'_> {
     }
 }
 
-/// Checks a tenant from a request. Capital letters are refused rather than converted, because some vendors' ids differ only in
-/// case, and two such tenants would share a credential.
+/// Checks a tenant from a request. Capital letters are refused rather than converted, because some vendors'
+/// ids differ only in case, and two such tenants would share a credential.
 pub fn check_tenant(tenant: &str) -> Result<&str, Refusal> {
     if tenant.len() <= TENANT_BYTES_MAX && is_segment(tenant) {
         return Ok(tenant);

@@ -1,5 +1,5 @@
-//! Restricts the IP addresses that the proxy connects to. A host name is checked each time it is resolved, because its owner can
-//! change its DNS records.
+//! Restricts the IP addresses that the proxy connects to. A host name is checked each time it is resolved,
+//! because its owner can change its DNS records.
 
 use std::{
     error::Error,
@@ -12,8 +12,9 @@ use ipnet::IpNet;
 use tokio::net::lookup_host;
 use tollgate_net::BoxError;
 
-/// Address ranges that are not on the public internet (IANA's special-purpose registries): this host, private and shared
-/// networks, link-local addresses including cloud metadata services, multicast, and tunnels to IPv4.
+/// Address ranges that are not on the public internet (IANA's special-purpose registries): this host, private
+/// and shared networks, link-local addresses including cloud metadata services, multicast, and tunnels to
+/// IPv4.
 const NOT_PUBLIC: &str = "0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.0.0.0/24 \
     192.168.0.0/16 198.18.0.0/15 224.0.0.0/3 ::/96 64:ff9b:1::/48 2001::/32 2002::/16 fc00::/7 fe80::/9 ff00::/8";
 
@@ -64,13 +65,14 @@ impl Resolver {
         if self.allows_private || is_public(address) { Ok(()) } else { Err(Forbidden(address)) }
     }
 
-    /// Fails if `host` is a literal IP address to which the proxy must not connect, so that the error appears at startup.
+    /// Fails if `host` is a literal IP address to which the proxy must not connect, so that the error appears
+    /// at startup.
     pub fn check_literal(self, host: &str) -> Result<(), Forbidden> {
         host.parse().map_or(Ok(()), |address| self.check(address))
     }
 
-    /// Resolves a host, and fails if any address is forbidden. The result alternates IPv4 and IPv6, so that a broken address
-    /// family causes only one delay.
+    /// Resolves a host, and fails if any address is forbidden. The result alternates IPv4 and IPv6, so that a
+    /// broken address family causes only one delay.
     pub async fn resolve(self, host: &str, port: u16) -> Result<Vec<SocketAddr>, BoxError> {
         // Number the addresses within each family. Sorting by that number then interleaves the families.
         let mut ipv4_count = 0;

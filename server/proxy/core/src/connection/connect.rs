@@ -22,7 +22,8 @@ use crate::{config::UpstreamConfig, parts::body::Buffered};
 /// The total timeout for DNS resolution, the TCP connection and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If a connection attempt has not succeeded after this time, the next address is tried in parallel (RFC 8305, section 5).
+/// If a connection attempt has not succeeded after this time, the next address is tried in parallel (RFC
+/// 8305, section 5).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
@@ -82,7 +83,8 @@ impl Connector {
         timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| "timed out after 10 s")?
     }
 
-    /// Tries the addresses with staggered starts, and returns the first connection. If all fail, returns the last error.
+    /// Tries the addresses with staggered starts, and returns the first connection. If all fail, returns the
+    /// last error.
     async fn connect_to_any(&self, addresses: Vec<SocketAddr>) -> Result<TokioIo<TcpStream>, BoxError> {
         let mut addresses = addresses.into_iter();
         let mut attempts = FuturesUnordered::new();
@@ -121,7 +123,8 @@ mod tests {
     async fn connecting_tries_the_next_address_if_an_address_hangs_or_refuses_the_connection() {
         let loopback: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let bound = || TcpSocket::new_v4().inspect(|socket| socket.bind(loopback).unwrap()).unwrap();
-        // A listener whose backlog is full ignores further connections, and a socket that does not listen refuses them.
+        // A listener whose backlog is full ignores further connections, and a socket that does not listen
+        // refuses them.
         let silent = bound().listen(0).unwrap();
         let refusing = bound();
         let silent_at = silent.local_addr().unwrap();

@@ -1,9 +1,9 @@
 //! The idle connections to one origin, and how long the vendor keeps them open.
 //!
-//! A request that is sent while the vendor closes the connection is lost, and the proxy cannot know whether it took effect. So a
-//! connection is used only while it is well within the vendor's idle timeout. The vendor may announce that timeout in
-//! `Keep-Alive`. Otherwise the proxy measures it, by leaving connections open that are too old to use and observing when the
-//! vendor closes them.
+//! A request that is sent while the vendor closes the connection is lost, and the proxy cannot know whether
+//! it took effect. So a connection is used only while it is well within the vendor's idle timeout. The vendor
+//! may announce that timeout in `Keep-Alive`. Otherwise the proxy measures it, by leaving connections open
+//! that are too old to use and observing when the vendor closes them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -16,16 +16,16 @@ use crate::parts::headers::list;
 /// The vendor's assumed idle timeout until it is measured. This is the default of Node.js and Apache.
 const TIMEOUT_ASSUMED: Duration = Duration::from_secs(5);
 
-/// The shortest plausible idle timeout of a vendor. If a connection closes sooner, the cause is something else, such as a
-/// restart.
+/// The shortest plausible idle timeout of a vendor. If a connection closes sooner, the cause is something
+/// else, such as a restart.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// The proxy closes connections that have been idle this long, because load balancers and NAT gateways may drop them silently
-/// after a minute.
+/// The proxy closes connections that have been idle this long, because load balancers and NAT gateways may
+/// drop them silently after a minute.
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// The proxy stops reusing an idle connection this long before the vendor is expected to close it. The measured handshake time is
-/// added to this margin, to cover the network round trip.
+/// The proxy stops reusing an idle connection this long before the vendor is expected to close it. The
+/// measured handshake time is added to this margin, to cover the network round trip.
 const MARGIN: Duration = Duration::from_secs(1);
 
 const IDLE_CONNECTIONS_MAX: usize = 512;
@@ -33,7 +33,8 @@ const IDLE_CONNECTIONS_MAX: usize = 512;
 pub struct IdleConnection {
     pub connection: Connection,
     since: BootInstant,
-    /// The connection has not carried a request yet. Servers often have a different idle timeout for such connections.
+    /// The connection has not carried a request yet. Servers often have a different idle timeout for such
+    /// connections.
     is_fresh: bool,
     /// The idle timeout in the `Keep-Alive` header of the connection's last response.
     announced: Option<Duration>,
@@ -54,8 +55,8 @@ pub struct IdleConnections {
 
 #[derive(Clone, Copy)]
 enum Timeout {
-    /// The vendor's idle timeout is at least this long. The value starts as an assumed default, and rises when an idle connection
-    /// stays open for longer.
+    /// The vendor's idle timeout is at least this long. The value starts as an assumed default, and rises
+    /// when an idle connection stays open for longer.
     AtLeast(Duration),
     /// The vendor has closed a connection after it was idle for this long.
     Measured(Duration),
@@ -120,8 +121,9 @@ impl IdleConnections {
         self.connections.insert(index, idle);
     }
 
-    /// Removes and returns a usable idle connection. Picks the oldest of the `rotation_size` most recently used connections. That
-    /// keeps these connections alive by using them in rotation, and lets any others expire.
+    /// Removes and returns a usable idle connection. Picks the oldest of the `rotation_size` most recently
+    /// used connections. That keeps these connections alive by using them in rotation, and lets any others
+    /// expire.
     pub fn take(&mut self, rotation_size: usize) -> Option<IdleConnection> {
         let now = BootInstant::now();
         let is_usable = |index: &usize| {
@@ -136,10 +138,11 @@ impl IdleConnections {
         self.connections.remove(index)
     }
 
-    /// Counts the idle connections that will still be usable at the time `now + lead`. The result is capped at `enough`.
+    /// Counts the idle connections that will still be usable at the time `now + lead`. The result is capped
+    /// at `enough`.
     ///
-    /// Every call runs this, so it compares only times, and skips the connections that are young enough for any timeout. A closed
-    /// connection counts until the sweep that its closing triggers.
+    /// Every call runs this, so it compares only times, and skips the connections that are young enough for
+    /// any timeout. A closed connection counts until the sweep that its closing triggers.
     pub fn count_usable(&self, lead: Duration, enough: usize) -> usize {
         let now = BootInstant::now();
         let safe_age = self.safe_age(lead);
@@ -162,13 +165,14 @@ impl IdleConnections {
         safe_age
     }
 
-    /// Drops closed and old connections, and learns the vendor's idle timeout from them. Returns whether the vendor has closed a
-    /// new, unused connection almost immediately.
+    /// Drops closed and old connections, and learns the vendor's idle timeout from them. Returns whether the
+    /// vendor has closed a new, unused connection almost immediately.
     pub fn sweep(&mut self) -> bool {
         let mut refuses_idle = false;
         self.connections.retain(|idle| {
             let age = idle.since.elapsed();
-            // Only a machine that has slept finds a connection so old, and it has missed the vendor's closing.
+            // Only a machine that has slept finds a connection so old, and it has missed the vendor's
+            // closing.
             if age > TIMEOUT_MAX + MARGIN {
                 return false;
             }
@@ -231,7 +235,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_is_retired_shortly_before_its_announced_timeout() {
         let idle = &mut IdleConnections::default();
-        // Each case has the announced timeout in seconds (5 is assumed without one), and the idle time. The margin is 1 s.
+        // Each case has the announced timeout in seconds (5 is assumed without one), and the idle time. The
+        // margin is 1 s.
         for (announced, millis, is_usable) in [
             (None, 3_900, true),
             (None, 4_100, false),
@@ -260,13 +265,15 @@ mod tests {
             idle.add(IdleConnection::used(connection, announced.map(Duration::from_secs)));
             vendor_ends.push(vendor_end);
         }
-        // A call takes the first connection, and returns it unused after the others have been joined by a new one.
+        // A call takes the first connection, and returns it unused after the others have been joined by a new
+        // one.
         let taken = idle.take(4).unwrap();
         sleep(Duration::from_secs(2)).await;
         let (connection, _vendor_end) = connect().await;
         idle.add(IdleConnection::fresh(connection));
         idle.add(taken);
-        // After 2 s, only the connection with the 2 s timeout is unusable. That leaves 4 of 5, unless `enough` caps the count.
+        // After 2 s, only the connection with the 2 s timeout is unusable. That leaves 4 of 5, unless
+        // `enough` caps the count.
         assert_eq!(idle.count_usable(Duration::ZERO, 9), 4);
         assert_eq!(idle.count_usable(Duration::ZERO, 2), 2);
         sleep(Duration::from_secs(3)).await;

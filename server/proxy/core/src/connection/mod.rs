@@ -16,6 +16,6 @@ pub use self::{
     pool::{ConnectionDemand, Pool},
 };
 
-/// A function that builds a TLS configuration that trusts the certificate authorities in a file, or the system's
-/// authorities for `None`.
+/// A function that builds a TLS configuration that trusts the certificate authorities in a file, or the
+/// system's authorities for `None`.
 pub type TlsConfigBuilder<'a> = &'a mut dyn FnMut(Option<&Path>) -> Result<Arc<ClientConfig>, String>;

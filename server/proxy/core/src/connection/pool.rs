@@ -1,8 +1,8 @@
 //! The connection pool for one origin.
 //!
-//! A handshake can take longer than a permit stays usable. So the pool connects in advance: it keeps a connection ready for each
-//! call that will soon get a permit, and replaces connections that the vendor closes. A call takes a connection only once it has
-//! its permit. Connecting in advance is called *warming*.
+//! A handshake can take longer than a permit stays usable. So the pool connects in advance: it keeps a
+//! connection ready for each call that will soon get a permit, and replaces connections that the vendor
+//! closes. A call takes a connection only once it has its permit. Connecting in advance is called *warming*.
 
 use std::{
     collections::VecDeque,
@@ -30,7 +30,8 @@ use super::{
 };
 use crate::config::UpstreamConfig;
 
-/// The maximum number of vendor connections that the pool opens in advance, for calls that are still waiting for a permit.
+/// The maximum number of vendor connections that the pool opens in advance, for calls that are still waiting
+/// for a permit.
 const AHEAD_MAX: u64 = 256;
 
 /// How often the pool checks for idle connections that are closed or too old, and opens replacements.
@@ -56,8 +57,9 @@ struct State {
     demand: usize,
     /// How many of those calls can get their permits at once.
     burst: usize,
-    /// Set if the last attempt to connect has failed, or if the vendor closes unused connections at once. The pool then connects
-    /// only for calls that have a permit. When the cluster's circuit breaker stops the permits, the connection attempts stop too.
+    /// Set if the last attempt to connect has failed, or if the vendor closes unused connections at once. The
+    /// pool then connects only for calls that have a permit. When the cluster's circuit breaker stops the
+    /// permits, the connection attempts stop too.
     is_warming_suspended: bool,
     /// Whether the task `tick` is running.
     is_ticking: bool,
@@ -85,20 +87,21 @@ impl Pool {
         })
     }
 
-    /// How long before its expected permit a call should ask the pool to prepare a connection: twice the time that the pool
-    /// needs to notice that one is missing, and to open it.
+    /// How long before its expected permit a call should ask the pool to prepare a connection: twice the time
+    /// that the pool needs to notice that one is missing, and to open it.
     pub fn lead_time(&self) -> Duration {
         let mean_connect_time = self.state.lock().idle.handshake;
         2 * (mean_connect_time + TICK)
     }
 
-    /// Whether any connection has ever been opened. If not, a failure to connect probably means a wrong origin.
+    /// Whether any connection has ever been opened. If not, a failure to connect probably means a wrong
+    /// origin.
     pub fn has_connected(&self) -> bool {
         self.has_connected.load(Ordering::Relaxed)
     }
 
-    /// Keeps a connection ready for a call that will soon get a permit, until the returned guard is dropped. `burst` is the most
-    /// calls that the limits grant at once, which bounds the number of ready connections.
+    /// Keeps a connection ready for a call that will soon get a permit, until the returned guard is dropped.
+    /// `burst` is the most calls that the limits grant at once, which bounds the number of ready connections.
     pub fn keep_connection_ready(self: &Arc<Pool>, burst: u64) -> ConnectionDemand {
         let mut state = self.state.lock();
         state.demand += 1;
@@ -111,8 +114,8 @@ impl Pool {
         ConnectionDemand { pool: self.clone(), is_met }
     }
 
-    /// Waits until a connection is ready or connecting fails. Returns immediately if no connection is being opened. Does not
-    /// reserve the connection.
+    /// Waits until a connection is ready or connecting fails. Returns immediately if no connection is being
+    /// opened. Does not reserve the connection.
     pub async fn wait_until_warm(&self) {
         // Subscribe before checking, so that no notification in between is missed.
         let changed = pin!(self.changed.notified());
@@ -131,7 +134,8 @@ impl Pool {
     pub async fn take(self: &Arc<Pool>) -> Result<IdleConnection, BoxError> {
         let next = {
             let mut state = self.state.lock();
-            // Use the spare connections and one more in turn. That keeps them alive, and lets any others expire.
+            // Use the spare connections and one more in turn. That keeps them alive, and lets any others
+            // expire.
             let in_rotation = state.spare_connections_wanted() + 1;
             if let Some(idle) = state.idle.take(in_rotation) {
                 return Ok(idle);
@@ -145,7 +149,8 @@ impl Pool {
         next.await?
     }
 
-    /// Returns a connection to the pool once its response has been read. `announced` is the vendor's idle timeout.
+    /// Returns a connection to the pool once its response has been read. `announced` is the vendor's idle
+    /// timeout.
     pub fn reuse(self: &Arc<Pool>, mut connection: Connection, announced: Option<Duration>) {
         if connection.is_ready() {
             return self.offer(IdleConnection::used(connection, announced));
@@ -192,8 +197,8 @@ impl Pool {
         }
     }
 
-    /// Opens connections until there is one for each call that has a permit or expects one soon. Returns how many idle
-    /// connections are already ready for the calls that expect a permit.
+    /// Opens connections until there is one for each call that has a permit or expects one soon. Returns how
+    /// many idle connections are already ready for the calls that expect a permit.
     fn replenish(self: &Arc<Pool>, state: &mut State) -> usize {
         let wanted = state.spare_connections_wanted();
         // A connection that expires before the next tick could replace it does not count.
@@ -205,7 +210,8 @@ impl Pool {
         ready
     }
 
-    /// Opens one connection that `replenish` has counted in `connecting`, and passes it or the error to a waiting call.
+    /// Opens one connection that `replenish` has counted in `connecting`, and passes it or the error to a
+    /// waiting call.
     async fn open(self: Arc<Pool>) {
         let began = Instant::now();
         let opened = self.connect().await;
@@ -221,8 +227,8 @@ impl Pool {
             }
             Err(error) => {
                 state.waiters.retain(|waiter| !waiter.is_closed());
-                // Fail the oldest waiter if the remaining attempts are too few for all. Sending fails only if it has just hung
-                // up.
+                // Fail the oldest waiter if the remaining attempts are too few for all. Sending fails only if
+                // it has just hung up.
                 if state.waiters.len() > state.connecting
                     && let Some(waiter) = state.waiters.pop_front()
                 {
@@ -234,7 +240,8 @@ impl Pool {
         }
     }
 
-    /// Connects, and spawns the task that performs the connection's I/O and sweeps the pool when the connection closes.
+    /// Connects, and spawns the task that performs the connection's I/O and sweeps the pool when the
+    /// connection closes.
     async fn connect(self: &Arc<Pool>) -> Result<Connection, BoxError> {
         let (mut connection, driver) = self.connector.connect().await?;
         let pool = Arc::downgrade(self);

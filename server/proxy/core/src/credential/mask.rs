@@ -1,5 +1,5 @@
-//! Hides a secret in a response. Vendors repeat a request's URL in links, and a rejected key in their errors. The secret would
-//! otherwise reach callers and the cache.
+//! Hides a secret in a response. Vendors repeat a request's URL in links, and a rejected key in their errors.
+//! The secret would otherwise reach callers and the cache.
 
 use std::{
     borrow::Cow,
@@ -23,8 +23,8 @@ const DECODED_BYTES_MAX: usize = 1 << 20;
 /// A shorter secret is not hidden, because it could be part of ordinary text.
 const SECRET_BYTES_MIN: usize = 8;
 
-/// The encodings of a secret to search for: URL-encoded, plain and JSON-escaped. Each byte of a match becomes an `x`, so
-/// `Content-Length` stays correct, and links stay usable through the proxy.
+/// The encodings of a secret to search for: URL-encoded, plain and JSON-escaped. Each byte of a match becomes
+/// an `x`, so `Content-Length` stays correct, and links stay usable through the proxy.
 #[derive(Clone, Default)]
 pub struct Mask {
     spellings: Vec<Vec<u8>>,
@@ -41,7 +41,8 @@ pub struct MaskedBody<B> {
     trailers: Option<Frame<Bytes>>,
 }
 
-/// Whether a secret could be a word of an ordinary response, as the placeholder `anything` of a local server is.
+/// Whether a secret could be a word of an ordinary response, as the placeholder `anything` of a local server
+/// is.
 pub fn may_be_a_word(secret: &str) -> bool {
     secret.len() < 2 * SECRET_BYTES_MIN && secret.bytes().all(|byte| byte.is_ascii_alphabetic())
 }
@@ -61,7 +62,8 @@ impl Mask {
         Mask { spellings }
     }
 
-    /// Masks a compressed body that is buffered whole. If the body holds the secret, it loses its compression.
+    /// Masks a compressed body that is buffered whole. If the body holds the secret, it loses its
+    /// compression.
     pub fn apply_to_compressed(&self, response: &mut Response<Buffered>) {
         if self.spellings.is_empty() || Coding::of(response.headers()) != Some(Coding::Gzip) {
             return;
@@ -179,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_secret_in_a_response_is_masked_even_if_it_spans_several_chunks() {
-        // The secret is URL-encoded, JSON-escaped, and plain after a false start. The last word is only its prefix.
+        // The secret is URL-encoded, JSON-escaped, and plain after a false start. The last word is only its
+        // prefix.
         let text = r#"/next?key=se%2Fcret-1 "se\/cret-1" sse/cret-1 se/cret"#;
         for step in 1..text.len() {
             let frames =

@@ -39,7 +39,8 @@ use crate::{
     },
 };
 
-/// The credential of each of the resource's keys. A resource without keys uses the empty string as the key's name.
+/// The credential of each of the resource's keys. A resource without keys uses the empty string as the key's
+/// name.
 pub struct Credentials(BTreeMap<String, Credential>);
 
 struct Credential {
@@ -90,7 +91,8 @@ impl Credentials {
             let placement = &credential.placement;
             let is_cookie = matches!(placement, Some(Placement::Header { name, .. }) if name == COOKIE);
             let source = match credential.source_of(tenant)? {
-                // Read a cookie as a whole line, because its `name=value` would otherwise be mistaken for a variable assignment.
+                // Read a cookie as a whole line, because its `name=value` would otherwise be mistaken for a
+                // variable assignment.
                 Source::Secret(source) if is_cookie => {
                     CredentialSource::Secret(Secret::open_as(&source, whole_line)?)
                 }
@@ -105,7 +107,8 @@ impl Credentials {
         Ok(Credentials(by_key))
     }
 
-    /// Checks the secrets that all tenants share, such as an OAuth client secret, so that a mistake shows at startup.
+    /// Checks the secrets that all tenants share, such as an OAuth client secret, so that a mistake shows at
+    /// startup.
     pub fn check_shared_parts(grants: &Grants, config: &UpstreamConfig) -> Result<(), String> {
         for credential in &config.credentials {
             for source in credential.secrets().filter(|source| !source.varies_by_tenant()) {
@@ -139,7 +142,8 @@ impl Credentials {
         self.0.is_empty()
     }
 
-    /// Secret texts that change when the proxy starts to act as another user. A new access token does not change them.
+    /// Secret texts that change when the proxy starts to act as another user. A new access token does not
+    /// change them.
     pub fn identities(&self) -> impl Iterator<Item = Arc<str>> {
         self.0.values().map(|credential| match &credential.source {
             CredentialSource::Secret(secret) => secret.current(),
@@ -169,8 +173,8 @@ impl Credentials {
         })
     }
 
-    /// Replaces the caller's credentials with the credential for `key`, which must be configured. `rules` are the preset's.
-    /// An access token that the vendor has `rejected` for this call is not used again.
+    /// Replaces the caller's credentials with the credential for `key`, which must be configured. `rules` are
+    /// the preset's. An access token that the vendor has `rejected` for this call is not used again.
     pub fn attach(
         &self,
         key: &str,
@@ -185,7 +189,8 @@ impl Credentials {
             headers.remove(name);
         }
 
-        // The configured placement takes precedence over the preset's. A preset's rule covers the paths `under` its prefix.
+        // The configured placement takes precedence over the preset's. A preset's rule covers the paths
+        // `under` its prefix.
         let kind = SecretKind::of(&secret, &credential.source);
         let preset_placement = rules
             .iter()
@@ -201,7 +206,8 @@ impl Credentials {
             )))
         })?;
 
-        // The last word leaves out a scheme or a user. Basic authentication sends the secret in another encoding.
+        // The last word leaves out a scheme or a user. Basic authentication sends the secret in another
+        // encoding.
         let authorization = match placement {
             Placement::Basic(_) => text(headers, "authorization"),
             Placement::Header { .. } | Placement::Query(_) => None,
@@ -213,7 +219,8 @@ impl Credentials {
             [secret].into_iter().chain(last_words).filter(|text| is_in_query || !mask::may_be_a_word(text)),
         );
         if is_in_query {
-            // Vendors repeat URLs in responses. Ask for no compression, so that the mask works on bodies of any size.
+            // Vendors repeat URLs in responses. Ask for no compression, so that the mask works on bodies of
+            // any size.
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
         Ok(AttachedCredential { used, mask })
@@ -280,7 +287,8 @@ impl SecretKind {
     }
 }
 
-/// The preset's rules for placing credentials. A user's preset that replaces a built-in one need not repeat them.
+/// The preset's rules for placing credentials. A user's preset that replaces a built-in one need not repeat
+/// them.
 pub fn credential_rules(preset: Option<&Preset>) -> &[CredentialRule] {
     let Some(preset) = preset else { return &[] };
     if !preset.credential.is_empty() {

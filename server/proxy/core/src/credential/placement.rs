@@ -5,8 +5,8 @@ use http::{HeaderMap, HeaderValue, Uri, header::AUTHORIZATION};
 use percent_encoding::percent_decode_str;
 use tollgate_vendors::credential::{Placement, SECRET};
 
-/// Puts the vendor's secret into `placement`, which is a header or a query parameter. First removes any credential that the
-/// caller has sent there, or in one of the places in `also_cleared`.
+/// Puts the vendor's secret into `placement`, which is a header or a query parameter. First removes any
+/// credential that the caller has sent there, or in one of the places in `also_cleared`.
 pub fn replace<'p>(
     also_cleared: impl Iterator<Item = &'p Placement>,
     placement: &'p Placement,

@@ -10,8 +10,8 @@ use crate::{
 
 /// Whether the tenant lacks usable secrets.
 ///
-/// Removing a tenant does not delete its secret files, and a new customer may get the same name. So a removal records the
-/// files' hashes, or else its own time. Files that are unchanged since then count as missing.
+/// Removing a tenant does not delete its secret files, and a new customer may get the same name. So a removal
+/// records the files' hashes, or else its own time. Files that are unchanged since then count as missing.
 pub fn lacks_secrets(config: &UpstreamConfig, tenant: &Tenant) -> bool {
     let secrets = &tenant.secrets;
     for (field, source) in config.per_tenant_secrets() {

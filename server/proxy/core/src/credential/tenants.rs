@@ -25,7 +25,8 @@ pub struct Tenants {
     is_incomplete: AtomicBool,
 }
 
-/// The instance of a tenant, such as `hubspot/4711` for the template `hubspot/*`. An empty `tenant` gives the resource itself.
+/// The instance of a tenant, such as `hubspot/4711` for the template `hubspot/*`. An empty `tenant` gives the
+/// resource itself.
 pub fn instance_of(resource: &str, tenant: &str) -> String {
     match resource.strip_suffix('*') {
         Some(prefix) if !tenant.is_empty() => format!("{prefix}{tenant}"),
@@ -44,7 +45,8 @@ impl Tenants {
         Arc::new(Tenant { name: tenant.to_owned(), ..Tenant::default() })
     }
 
-    /// The names of a template's tenants that are connected, or whose stored secrets were lost through damage or a restore.
+    /// The names of a template's tenants that are connected, or whose stored secrets were lost through damage
+    /// or a restore.
     pub(crate) fn stored(&self, resource: &str) -> Vec<String> {
         let mut names = Vec::new();
         for (instance, tenant) in self.by_instance.read().iter() {
@@ -79,8 +81,8 @@ impl Tenants {
         self.version.fetch_max(version, SeqCst);
     }
 
-    /// Whether the tenant that owns an OAuth grant has been removed since the grant was set up. `removed_at` is the version of a
-    /// tenant's last removal, so this stays true if a new customer takes the same name.
+    /// Whether the tenant that owns an OAuth grant has been removed since the grant was set up. `removed_at`
+    /// is the version of a tenant's last removal, so this stays true if a new customer takes the same name.
     pub(crate) fn has_removed(&self, owner: &Owner) -> bool {
         self.get(&owner.resource, &owner.tenant).removed_at > owner.removed_at
     }

@@ -20,10 +20,12 @@ const HUNG_UP: u16 = 499;
 
 const PATH_BYTES_MAX: usize = 1_024;
 
-/// A word of this length, with digits and letters, may be a key. Shorter words, such as record ids, stay in the log.
+/// A word of this length, with digits and letters, may be a key. Shorter words, such as record ids, stay in
+/// the log.
 const KEY_BYTES_MIN: usize = 28;
 
-/// The log line of one request. It is written on drop, so a cancelled request is logged too. Holds `None` if logging is off.
+/// The log line of one request. It is written on drop, so a cancelled request is logged too. Holds `None` if
+/// logging is off.
 pub struct AccessLogEntry(Option<Box<Fields>>);
 
 struct Fields {
@@ -46,8 +48,8 @@ struct Fields {
 }
 
 impl AccessLogEntry {
-    /// Begins the line of a request from `address`. `logs_at_info` is the flag `--access-log`. Without it, the
-    /// line has the level DEBUG.
+    /// Begins the line of a request from `address`. `logs_at_info` is the flag `--access-log`. Without it,
+    /// the line has the level DEBUG.
     pub fn begin<B>(request: &Request<B>, address: Option<IpAddr>, logs_at_info: bool) -> AccessLogEntry {
         let is_shown = logs_at_info || enabled!(target: ACCESS_LOG, Level::DEBUG);
         if !is_shown {
@@ -138,7 +140,8 @@ impl Drop for Fields {
     }
 }
 
-/// Replaces each segment that may hold a key with `***`. Some vendors, such as Telegram, take their key in the path.
+/// Replaces each segment that may hold a key with `***`. Some vendors, such as Telegram, take their key in
+/// the path.
 fn without_secrets(path: &str) -> String {
     let segments: Vec<_> =
         path.split('/').map(|segment| if may_contain_key(segment) { "***" } else { segment }).collect();
@@ -155,7 +158,8 @@ fn may_contain_key(segment: &str) -> bool {
     leaks::has_token(decoded.as_bytes()) || words.any(looks_like_key)
 }
 
-/// Whether a word looks like a random API key. A UUID does not, because it has only one letter case and short parts.
+/// Whether a word looks like a random API key. A UUID does not, because it has only one letter case and short
+/// parts.
 fn looks_like_key(word: &str) -> bool {
     let bytes = word.as_bytes();
     let has_mixed_case = bytes.iter().any(u8::is_ascii_uppercase) && bytes.iter().any(u8::is_ascii_lowercase);

@@ -1,6 +1,8 @@
-//! One attempt of a call: gets a permit, sends the request, judges the result, and releases the permit if the attempt has failed.
+//! One attempt of a call: gets a permit, sends the request, judges the result, and releases the permit if the
+//! attempt has failed.
 //!
-//! Some failures can be fixed at once with a new permit, a new OAuth access token, or another key. The attempt then returns `Attempt::RetryAfter`. [`retry::decide`] chooses what follows a failure.
+//! Some failures can be fixed at once with a new permit, a new OAuth access token, or another key. The
+//! attempt then returns `Attempt::RetryAfter`. [`retry::decide`] chooses what follows a failure.
 //!
 //! Large futures are boxed, so that a waiting call holds only the memory of its current step.
 
@@ -32,11 +34,13 @@ use crate::{
     },
 };
 
-/// After this many consecutive permits expire before use, the call pauses before each retry, or fails if its deadline is near.
+/// After this many consecutive permits expire before use, the call pauses before each retry, or fails if its
+/// deadline is near.
 const LATE_TRIES: u32 = 5;
 const LATE_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a caller waits for an origin that has never accepted a connection. It may be starting, but is more likely wrong.
+/// How long a caller waits for an origin that has never accepted a connection. It may be starting, but is
+/// more likely wrong.
 const NEW_ORIGIN_WAIT: Duration = Duration::from_secs(6);
 
 /// Makes the attempts of one call.
@@ -44,7 +48,8 @@ const NEW_ORIGIN_WAIT: Duration = Duration::from_secs(6);
 pub struct Attempts {
     /// How many consecutive permits could not be used in time.
     late_permits_in_row: u32,
-    /// The failure that caused a retry with another credential. It is returned as the result if that retry cannot be sent.
+    /// The failure that caused a retry with another credential. It is returned as the result if that retry
+    /// cannot be sent.
     fallback_result: Option<Box<Attempt>>,
 }
 
@@ -52,7 +57,8 @@ pub struct Attempts {
 pub enum Attempt {
     /// The response is ready to be relayed.
     Served(Exchange),
-    /// The vendor has responded with an error, or not at all. The caller gets this result unless the call is retried.
+    /// The vendor has responded with an error, or not at all. The caller gets this result unless the call is
+    /// retried.
     Failed(Result<Exchange, Refusal>, Box<Failure>),
     /// The call was not sent, and cannot be sent now.
     Unsent(Refusal),
@@ -61,7 +67,8 @@ pub enum Attempt {
 }
 
 impl Attempts {
-    /// Makes the next attempt. Only a stored call has a `journal`, which records durably that the request may have been sent.
+    /// Makes the next attempt. Only a stored call has a `journal`, which records durably that the request may
+    /// have been sent.
     pub async fn next(&mut self, call: &mut Call, journal: Option<&mut (dyn Journal + '_)>) -> Attempt {
         // Connect first, so that the permit cannot expire during the handshake. Then wait for the permit.
         let acquired = match send::warm_up(call).await {
@@ -79,7 +86,8 @@ impl Attempts {
         Box::pin(self.send_or_serve_cached(call, acquired, journal)).await
     }
 
-    /// Continues after the wait for a permit, whose result is `acquired`: serves a cached response, or sends the request.
+    /// Continues after the wait for a permit, whose result is `acquired`: serves a cached response, or sends
+    /// the request.
     async fn send_or_serve_cached(
         &mut self,
         call: &mut Call,
@@ -92,8 +100,8 @@ impl Attempts {
             Err(refusal) => return self.give_up(call, refusal),
         };
 
-        // Check what the cluster supports. From version 0.5.0, it can keep the concurrency slots of a call without a response,
-        // and accepts the call's id in the permit request of a retry.
+        // Check what the cluster supports. From version 0.5.0, it can keep the concurrency slots of a call
+        // without a response, and accepts the call's id in the permit request of a retry.
         let keeps_unanswered_slots = ticket.can_be_unanswered();
         let takes_named_retries = ticket.takes_named_retries();
         let sent = send::send(call, &mut ticket, journal.as_deref_mut()).await;
@@ -148,7 +156,8 @@ impl Attempts {
         Box::pin(self.report_failure(call, ticket, Err(refusal), failure)).await
     }
 
-    /// Handles an error response of the vendor. Retries at once if a new OAuth access token or another key may help.
+    /// Handles an error response of the vendor. Retries at once if a new OAuth access token or another key
+    /// may help.
     async fn handle_error_response(
         &mut self,
         call: &mut Call,
@@ -165,21 +174,23 @@ impl Attempts {
         if !is_token_replaced {
             return Box::pin(self.report_failure(call, ticket, result, failure)).await;
         }
-        // Release the permit without reporting the error, because an expired access token must not open the key's circuit
-        // breaker.
+        // Release the permit without reporting the error, because an expired access token must not open the
+        // key's circuit breaker.
         Box::pin(ticket.end_unreported()).await;
         failure.next = record_and_decide(call, &failure, Some(Rejected::AccessToken));
         if failure.next != Next::ChangeCredential {
             return Attempt::Failed(result, failure);
         }
-        // Keep the vendor's response if the error may be specific to this call (`Reach::Unclear`), as a 403 often is. If the
-        // token refresh then fails, that response is more useful to the caller than the refresh error.
+        // Keep the vendor's response if the error may be specific to this call (`Reach::Unclear`), as a 403
+        // often is. If the token refresh then fails, that response is more useful to the caller than the
+        // refresh error.
         self.fallback_result =
             (failure.judgement.reach == Reach::Unclear).then(|| Box::new(Attempt::Failed(result, failure)));
         Attempt::RetryAfter(Duration::ZERO)
     }
 
-    /// Ends an attempt that cannot be sent. Returns the previous attempt's failure if one was kept, and otherwise `refusal`.
+    /// Ends an attempt that cannot be sent. Returns the previous attempt's failure if one was kept, and
+    /// otherwise `refusal`.
     fn give_up(&mut self, call: &Call, refusal: Refusal) -> Attempt {
         let refusal = record_refusal(call, refusal);
         self.fallback_result.take().map_or(Attempt::Unsent(refusal), |failed| *failed)
@@ -190,7 +201,8 @@ impl Attempts {
     async fn wait_for_token(&mut self, call: &mut Call, ticket: Box<Ticket>, grant: Arc<Grant>) -> Attempt {
         let has_other_keys = keys_to_choose_from(call) > 1;
         if has_other_keys && let Some(refusal) = grant.problem() {
-            // Report the key as rejected. Otherwise the cluster would keep choosing it, because it has the most room.
+            // Report the key as rejected. Otherwise the cluster would keep choosing it, because it has the
+            // most room.
             let mut judgement = call.judge(StatusCode::UNAUTHORIZED, &HeaderMap::new(), None);
             judgement.reach = Reach::All;
             let failure = Failure::new(judgement, Observation::Answered(Answer::new(401)));
@@ -215,16 +227,16 @@ impl Attempts {
     /// Decides whether to try again after a permit could not be used in time.
     fn handle_late_permit(&mut self, call: &Call) -> Attempt {
         self.late_permits_in_row += 1;
-        // Two permits in a row expired before the call could be sent. Stop using prefetched permits, because a permit that is
-        // requested for this call alone stays usable for longer.
+        // Two permits in a row expired before the call could be sent. Stop using prefetched permits, because
+        // a permit that is requested for this call alone stays usable for longer.
         if self.late_permits_in_row > 1 {
             call.instance.prefetch_pool.stop(&call.params.labels);
         }
         if self.late_permits_in_row < LATE_TRIES {
             return Attempt::RetryAfter(Duration::ZERO);
         }
-        // Several permits in a row expired before use. A busy machine or a slow disk can cause that for a few seconds, so pause
-        // and try again as long as the call's deadline allows.
+        // Several permits in a row expired before use. A busy machine or a slow disk can cause that for a few
+        // seconds, so pause and try again as long as the call's deadline allows.
         if LATE_PAUSE < call.wait.remaining() {
             return Attempt::RetryAfter(LATE_PAUSE);
         }
@@ -270,7 +282,8 @@ fn record_and_decide(call: &mut Call, failure: &Failure, rejected: Option<Reject
         has_body: call.upload.can_be_repeated(),
         keys: keys_to_choose_from(call),
         patience_with_new_origin: patience_with_new_origin(call),
-        // Similar calls have the same endpoint and subject. Their successes are recorded only once a refusal watches them.
+        // Similar calls have the same endpoint and subject. Their successes are recorded only once a refusal
+        // watches them.
         similar_calls_succeed: verdict.cause == Cause::Limit
             && first_refusal.is_some_and(|first| {
                 call.instance.successes.watch_and_check_since(
@@ -299,8 +312,8 @@ async fn serve_cached(call: &mut Call, result: SharedResult) -> Attempt {
     }
 }
 
-/// If the vendor has rate-limited a batch, returns a meter that has read the refused parts from the body. The parts can have
-/// separate permits, and each must be reported under its own.
+/// If the vendor has rate-limited a batch, returns a meter that has read the refused parts from the body. The
+/// parts can have separate permits, and each must be reported under its own.
 fn meter_refused_batch(
     call: &Call,
     response: &Response<Buffered>,

@@ -1,5 +1,5 @@
-//! Sends a call that was stored earlier, and so has no waiting caller. Unlike `direct`, it stops at the first failure, because
-//! the code that stored the call schedules the retries.
+//! Sends a call that was stored earlier, and so has no waiting caller. Unlike `direct`, it stops at the first
+//! failure, because the code that stored the call schedules the retries.
 
 use http::Response;
 use tollgate_vendors::verdict::Judgement;
@@ -17,11 +17,13 @@ pub struct AttemptResult {
     pub answer: Result<Response<Body>, Refusal>,
     /// Set if the attempt has failed.
     pub failure: Option<Box<Failure>>,
-    /// The classification of the response if it is a redirect. It is computed before relaying rewrites the `Location` header.
+    /// The classification of the response if it is a redirect. It is computed before relaying rewrites the
+    /// `Location` header.
     pub redirect_judgement: Option<Judgement>,
 }
 
-/// Takes a call through all its phases. The `journal` records durably whether the vendor may have received the request.
+/// Takes a call through all its phases. The `journal` records durably whether the vendor may have received
+/// the request.
 pub async fn attempt_once(call: &mut Call, journal: &mut dyn Journal) -> AttemptResult {
     // The call may end without an attempt, with a cached response or an error.
     if let Some(answer) = begin(call).await.transpose() {
@@ -33,7 +35,8 @@ pub async fn attempt_once(call: &mut Call, journal: &mut dyn Journal) -> Attempt
             Attempt::Served(exchange) => break (Ok(exchange), None),
             Attempt::Unsent(refusal) => break (Err(refusal), None),
             Attempt::Failed(result, failure) => break (result, Some(failure)),
-            // This is no failure: the vendor has not performed the call, which only needs a new permit or credential.
+            // This is no failure: the vendor has not performed the call, which only needs a new permit or
+            // credential.
             Attempt::RetryAfter(pause) => {
                 let prepare_next_attempt = async {
                     journal.not_performed().await?;

@@ -18,12 +18,13 @@ pub async fn perform(call: &mut Call) -> Result<Response<Body>, Refusal> {
         return Ok(response);
     }
     let exchange = attempt_until_final(call).await;
-    // Relay the response. A read also shares it with identical calls, and a write invalidates stale cache entries.
+    // Relay the response. A read also shares it with identical calls, and a write invalidates stale cache
+    // entries.
     Box::pin(finish(call, exchange)).await
 }
 
-/// Makes attempts until one succeeds or no retry is allowed. If a retry cannot be sent, for example because the deadline has
-/// passed, returns the result of the last failed attempt.
+/// Makes attempts until one succeeds or no retry is allowed. If a retry cannot be sent, for example because
+/// the deadline has passed, returns the result of the last failed attempt.
 async fn attempt_until_final(call: &mut Call) -> Result<Exchange, Refusal> {
     let mut attempts = Attempts::default();
     let mut last_failed_result = None;
@@ -50,8 +51,9 @@ async fn attempt_until_final(call: &mut Call) -> Result<Exchange, Refusal> {
     last_failed_result.map_or(Err(refusal), |result| *result)
 }
 
-/// Tells the caller's SDK not to retry, so that its retries do not multiply with the proxy's. Sets the header that the preset
-/// names, and always `x-should-retry`, which the SDKs of OpenAI, Anthropic and many other vendors obey.
+/// Tells the caller's SDK not to retry, so that its retries do not multiply with the proxy's. Sets the header
+/// that the preset names, and always `x-should-retry`, which the SDKs of OpenAI, Anthropic and many other
+/// vendors obey.
 fn stop_sdk_retries(call: &mut Call, result: &mut Result<Exchange, Refusal>) {
     let preset_header = call.params.preset.as_ref().and_then(|preset| preset.should_retry_header.clone());
     for name in preset_header.into_iter().chain([HeaderName::from_static("x-should-retry")]) {
@@ -66,8 +68,9 @@ fn stop_sdk_retries(call: &mut Call, result: &mut Result<Exchange, Refusal>) {
     }
 }
 
-/// Adds `Tollgate-Performed: yes` if a write gets 404 or 410 after an earlier attempt with an unknown outcome. Typically, the
-/// first attempt of a DELETE has removed the record. The caller never saw that attempt, and would assume that the call failed.
+/// Adds `Tollgate-Performed: yes` if a write gets 404 or 410 after an earlier attempt with an unknown
+/// outcome. Typically, the first attempt of a DELETE has removed the record. The caller never saw that
+/// attempt, and would assume that the call failed.
 fn mark_if_already_deleted(call: &Call, mut exchange: Exchange) -> Exchange {
     let is_gone = matches!(exchange.response.status(), StatusCode::NOT_FOUND | StatusCode::GONE);
     if is_gone && call.history.may_have_written() && !call.only_reads() {

@@ -1,4 +1,5 @@
-//! A failed attempt, as the proxy and the cluster have each classified it. The retry loops decide from both views.
+//! A failed attempt, as the proxy and the cluster have each classified it. The retry loops decide from both
+//! views.
 
 use std::time::Duration;
 
@@ -11,19 +12,22 @@ use tollgate_vendors::verdict::{Cause, Judgement, Observed, Performed, Reach, Ve
 use super::retry::Next;
 use crate::call::{Call, history::Trace};
 
-/// The shortest pause before a second attempt. Jitter adds up to a half, so the pauses average 0.5 s, 1 s, 2 s and so on.
+/// The shortest pause before a second attempt. Jitter adds up to a half, so the pauses average 0.5 s, 1 s, 2
+/// s and so on.
 const BACKOFF_BASE: Duration = Duration::from_millis(400);
 
 /// A failed attempt, whose permit has been released.
 pub struct Failure {
     /// The proxy's classification of the failure: its cause, and whether the vendor has performed the call.
     pub judgement: Judgement,
-    /// Whether the response's `Retry-After` was kept from the cluster, so that the code that runs the call must wait for it.
+    /// Whether the response's `Retry-After` was kept from the cluster, so that the code that runs the call
+    /// must wait for it.
     pub backs_off_alone: bool,
 
     /// The vendor's response, or the lack of one, as it was reported to the cluster.
     pub(super) observation: Observation,
-    /// The cluster's interpretation of that report, including whether to retry. `None` if the cluster gave none.
+    /// The cluster's interpretation of that report, including whether to retry. `None` if the cluster gave
+    /// none.
     pub(super) cluster_advice: Option<Understood>,
     pub(super) trace: Trace,
     /// What follows the attempt, once that is decided.
@@ -44,7 +48,8 @@ impl Failure {
 
     /// An attempt that has ended without a response.
     pub(super) fn unanswered(call: &Call, observation: Observation) -> Box<Failure> {
-        // Translate the client library's `Observation` into `Observed`, the input of the proxy's own classification.
+        // Translate the client library's `Observation` into `Observed`, the input of the proxy's own
+        // classification.
         let observed =
             if observation == Observation::Unreached { Observed::Unsent } else { Observed::Unanswered };
         let mut judgement = call.judge_observed(observed);
@@ -55,7 +60,8 @@ impl Failure {
         Failure::new(judgement, observation)
     }
 
-    /// Adopts the cluster's verdict on a rate limit error, which this proxy may not recognize if it lacks the vendor's preset.
+    /// Adopts the cluster's verdict on a rate limit error, which this proxy may not recognize if it lacks the
+    /// vendor's preset.
     pub(super) fn adopt_cluster_limit_verdict(&mut self, call: &Call) {
         let lacks_preset = call.params.preset.is_none() && call.params.definition.vendor().is_some();
         if lacks_preset
@@ -67,7 +73,8 @@ impl Failure {
         }
     }
 
-    /// Whether the proxy and the cluster agree that the vendor has rejected the key's credential, and not just this call.
+    /// Whether the proxy and the cluster agree that the vendor has rejected the key's credential, and not
+    /// just this call.
     pub(super) fn is_key_rejected(&self) -> bool {
         let Judgement { verdict, reach, .. } = self.judgement;
         let may_concern_only_this_call = reach == Reach::Unclear;
@@ -78,10 +85,11 @@ impl Failure {
             && cluster_blames_key
     }
 
-    /// The backoff after try `try_number`, as the client library computes it. `None` after the last try, or if the vendor asks
-    /// for too long a wait.
+    /// The backoff after try `try_number`, as the client library computes it. `None` after the last try, or
+    /// if the vendor asks for too long a wait.
     pub fn pause(&self, try_number: u32) -> Option<Duration> {
-        // Override the cluster's advice on whether to retry. The proxy decides that separately, and needs only the pause.
+        // Override the cluster's advice on whether to retry. The proxy decides that separately, and needs
+        // only the pause.
         let mut cluster_advice = self.cluster_advice.clone().unwrap_or_default();
         cluster_advice.retry = Retry::Yes;
         Retries::default().base(BACKOFF_BASE).pause_after(
@@ -91,8 +99,8 @@ impl Failure {
         )
     }
 
-    /// Whether the cluster's retry budget forbids retrying a failure that is otherwise retryable. The budget protects the vendor
-    /// from load, so it does not apply to an attempt that never reached the vendor.
+    /// Whether the cluster's retry budget forbids retrying a failure that is otherwise retryable. The budget
+    /// protects the vendor from load, so it does not apply to an attempt that never reached the vendor.
     pub fn is_over_budget(&self) -> bool {
         if self.observation == Observation::Unreached {
             return false;

@@ -1,6 +1,7 @@
 //! Classifies the vendor's response to one attempt, and updates the metrics and the OAuth state accordingly.
 //!
-//! For example, a 401 fails the attempt and marks its access token as rejected, so that the next attempt gets a new token.
+//! For example, a 401 fails the attempt and marks its access token as rejected, so that the next attempt gets
+//! a new token.
 
 use http::Response;
 use tollgate_client::Observation;
@@ -18,8 +19,8 @@ pub enum AccessTokenStatus {
     Replaced,
 }
 
-/// Classifies a response, and records the result in the call's summary, the metrics and the OAuth grant. Returns `None` if the
-/// attempt has not failed.
+/// Classifies a response, and records the result in the call's summary, the metrics and the OAuth grant.
+/// Returns `None` if the attempt has not failed.
 pub fn judge_and_record(
     call: &mut Call,
     response: &Response<Buffered>,
@@ -28,7 +29,8 @@ pub fn judge_and_record(
     // `failed_answer` is the report for the cluster, and is set only if the attempt has failed.
     let (judgement, failed_answer) = read::judge(call, response, backs_off_alone);
     let has_rejected_records = judgement.records.is_some();
-    // A batch write that only has some rejected records does not count as an error, because such records have their own metric.
+    // A batch write that only has some rejected records does not count as an error, because such records have
+    // their own metric.
     let has_only_rejected_records = has_rejected_records && failed_answer.is_none();
     call.summary.cause = if has_only_rejected_records { Cause::None } else { judgement.verdict.cause };
     call.summary.refused += u32::from(judgement.verdict.cause == Cause::Limit);
@@ -42,14 +44,16 @@ pub fn judge_and_record(
 
 /// Tells the OAuth grant whether the vendor has accepted or rejected its access token.
 ///
-/// A call normally gets only one replacement. It gets another if the rejected token was not fresh, but read from storage.
+/// A call normally gets only one replacement. It gets another if the rejected token was not fresh, but read
+/// from storage.
 fn report_to_grant(call: &mut Call, judgement: &Judgement) -> AccessTokenStatus {
     let Judgement { verdict, reach, credential, .. } = judgement;
     let Some(used_token) = call.used_token.take() else { return AccessTokenStatus::Unchanged };
     let was_rejected_before = call.rejected_token.is_some();
     let may_get_replacement = !was_rejected_before || used_token.is_stored;
     let may_concern_only_this_call = *reach == Reach::Unclear;
-    // A new token does not help if the account lacks credit or a permission, or if the vendor rejects it just for this call.
+    // A new token does not help if the account lacks credit or a permission, or if the vendor rejects it just
+    // for this call.
     let is_refresh_useless =
         matches!(credential, Some(CredentialFault::Credit | CredentialFault::Permission))
             || (*credential == Some(CredentialFault::Rejected) && may_concern_only_this_call);
@@ -69,7 +73,8 @@ fn report_to_grant(call: &mut Call, judgement: &Judgement) -> AccessTokenStatus 
     AccessTokenStatus::Unchanged
 }
 
-/// Counts the records of a batch write in the proxy's metrics, and in the cluster's, on which the alerts rely.
+/// Counts the records of a batch write in the proxy's metrics, and in the cluster's, on which the alerts
+/// rely.
 fn count_records(call: &Call, judgement: &Judgement) {
     let accepted = judgement.accepted_records;
     let rejected = judgement.records.as_ref().map_or(0, |records| records.rejected);

@@ -1,12 +1,14 @@
 //! Takes an admitted call through its phases.
 //!
-//! 1. `begin`: a read looks for a response in the cache or from an identical call in flight. A write is skipped if its route
-//!    skips repeats and it repeats an earlier write. Otherwise it is announced to the cluster, to invalidate cached reads.
+//! 1. `begin`: a read looks for a response in the cache or from an identical call in flight. A write is
+//!    skipped if its route skips repeats and it repeats an earlier write. Otherwise it is announced to the
+//!    cluster, to invalidate cached reads.
 //! 2. Each attempt opens a connection, waits for a permit, sends the request, and classifies the response.
-//! 3. `finish` relays the response to the caller. A read also shares its response, and a write reports that it has ended.
+//! 3. `finish` relays the response to the caller. A read also shares its response, and a write reports that
+//!    it has ended.
 //!
-//! A *driver* calls [`begin`], [`Attempts::next`] as often as it likes, [`finish`] and [`conclude`]. [`direct`] is the driver for
-//! a caller that waits, and [`background`] for a stored call.
+//! A *driver* calls [`begin`], [`Attempts::next`] as often as it likes, [`finish`] and [`conclude`].
+//! [`direct`] is the driver for a caller that waits, and [`background`] for a stored call.
 //!
 //! Every wait goes through the call's [`Wait`](crate::call::Wait). If the caller hangs up, hyper drops the
 //! future, which ends the phase.
@@ -38,7 +40,8 @@ use crate::{
     state::{health::Source, upstream::Upstream},
 };
 
-/// Prepares a call for its attempts. Returns a response if the cache or an identical call provides one, so no attempt is needed.
+/// Prepares a call for its attempts. Returns a response if the cache or an identical call provides one, so no
+/// attempt is needed.
 pub async fn begin(call: &mut Call) -> Result<Option<Response<Body>>, Refusal> {
     let shared_response = if call.only_reads() {
         Box::pin(share::find(call)).await?
@@ -65,8 +68,8 @@ pub async fn finish(
         share::publish(call, exchange.as_mut().ok()).await;
         return Ok(relay(call, exchange?).await);
     };
-    // For a write, report its end so that stale cache entries are invalidated. Keep a copy of the response if the route skips
-    // repeated writes.
+    // For a write, report its end so that stale cache entries are invalidated. Keep a copy of the response if
+    // the route skips repeated writes.
     match exchange {
         Ok(exchange) => {
             // The response may name further ids of the written record, whose cached reads are stale too.
@@ -75,7 +78,8 @@ pub async fn finish(
             let copy = repeat::copy(call, &exchange.response).await;
             let (response, cache_version) =
                 write.end_with(relay(call, exchange).await, is_body_complete).await;
-            // Cache the copy under the cache version after this write, so that it can answer a repeat of the write.
+            // Cache the copy under the cache version after this write, so that it can answer a repeat of the
+            // write.
             repeat::remember(call, copy.zip(cache_version)).await;
             Ok(response)
         }
@@ -86,7 +90,8 @@ pub async fn finish(
     }
 }
 
-/// Records a call's answer in the health check, the metrics and the access log. Turns an error into a response.
+/// Records a call's answer in the health check, the metrics and the access log. Turns an error into a
+/// response.
 pub fn conclude(
     upstream: &Upstream,
     (answer, mut summary): (Result<Response<Body>, Refusal>, Summary),

@@ -1,4 +1,5 @@
-//! Decides whether the proxy sends a call again. [`decide`] is a pure function of the call's history and its situation.
+//! Decides whether the proxy sends a call again. [`decide`] is a pure function of the call's history and its
+//! situation.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use tollgate_vendors::verdict::{Cause, Performed};
 
 use crate::call::history::{History, Rejected};
 
-/// The pause stops growing once the vendor has refused a call this many times, because the cluster also slows the calls down.
+/// The pause stops growing once the vendor has refused a call this many times, because the cluster also slows
+/// the calls down.
 const REFUSAL_BACKOFF_TRIES: u32 = 4;
 
 /// What follows a failed attempt.
@@ -32,7 +34,8 @@ pub struct Situation {
     pub has_body: bool,
     /// How many keys the cluster chooses from.
     pub keys: usize,
-    /// How much longer the call tries an origin that has never accepted a connection. `None` for any other origin.
+    /// How much longer the call tries an origin that has never accepted a connection. `None` for any other
+    /// origin.
     pub patience_with_new_origin: Option<Duration>,
     /// Whether the vendor has served similar calls since it first refused this call.
     pub similar_calls_succeed: bool,
@@ -44,7 +47,8 @@ pub struct Situation {
     pub time_left: Duration,
 }
 
-/// Decides what follows the last attempt of `history`. `backoff` gives the pause after a try, unless that would be too long.
+/// Decides what follows the last attempt of `history`. `backoff` gives the pause after a try, unless that
+/// would be too long.
 pub fn decide(history: &History, situation: Situation, backoff: impl Fn(u32) -> Option<Duration>) -> Next {
     let Some((last, earlier)) = history.attempts().split_last() else { return Next::Stop };
     let has_other_credential = match &last.rejected {
@@ -61,7 +65,8 @@ pub fn decide(history: &History, situation: Situation, backoff: impl Fn(u32) -> 
         return Next::ChangeCredential;
     }
 
-    // A refused call may just have to wait for a window. So refusals use tries only if the vendor serves similar calls.
+    // A refused call may just have to wait for a window. So refusals use tries only if the vendor serves
+    // similar calls.
     let refused = history.count(Cause::Limit);
     let failed = history.count(Cause::Vendor);
     let tries = failed + if situation.similar_calls_succeed { refused } else { 0 };

@@ -20,12 +20,12 @@ use tower_http::timeout::TimeoutBody;
 
 use super::capacity::Reservation;
 
-/// A buffered body that is larger than this is sent in chunks of this size. Each chunk is a copy, so that the connection of a
-/// slow reader keeps only a few chunks in memory instead of the whole buffer.
+/// A buffered body that is larger than this is sent in chunks of this size. Each chunk is a copy, so that the
+/// connection of a slow reader keeps only a few chunks in memory instead of the whole buffer.
 pub const FRAME_BYTES: usize = 64 << 10;
 
-/// A body up to this size arrives in the same read buffer as its headers. It is not copied out of that buffer, because the
-/// headers keep the buffer in memory anyway.
+/// A body up to this size arrives in the same read buffer as its headers. It is not copied out of that
+/// buffer, because the headers keep the buffer in memory anyway.
 pub const WITH_HEAD_BYTES_MAX: usize = 4 << 10;
 
 /// A body that consists of buffered data, followed by the part that has not been read yet.
@@ -33,12 +33,13 @@ pub const WITH_HEAD_BYTES_MAX: usize = 4 << 10;
 pub struct Buffered {
     data: Bytes,
     trailers: Option<HeaderMap>,
-    /// The part of the body that has not been read yet. The mutex is never locked. It only makes the body `Sync`, so that a call
-    /// that holds it can be shared between threads.
+    /// The part of the body that has not been read yet. The mutex is never locked. It only makes the body
+    /// `Sync`, so that a call that holds it can be shared between threads.
     rest: Option<Mutex<Body>>,
 }
 
-/// Marks a response whose body ends when the connection closes. Such a body looks complete even if it was truncated.
+/// Marks a response whose body ends when the connection closes. Such a body looks complete even if it was
+/// truncated.
 #[derive(Clone, Copy)]
 pub struct CloseDelimited;
 
@@ -61,10 +62,11 @@ impl AsRef<[u8]> for ReservedBytes {
 }
 
 impl Buffered {
-    /// Reads a body into memory. Stops at the body's end, after more than `limit` bytes, when the `memory` reservation cannot
-    /// grow, or at the deadline `until`.
+    /// Reads a body into memory. Stops at the body's end, after more than `limit` bytes, when the `memory`
+    /// reservation cannot grow, or at the deadline `until`.
     ///
-    /// A body whose declared length exceeds `limit` is not read at all. `idle_timeout` applies when the rest of the body is read.
+    /// A body whose declared length exceeds `limit` is not read at all. `idle_timeout` applies when the rest
+    /// of the body is read.
     pub async fn read<B>(
         mut body: B,
         limit: usize,
@@ -98,7 +100,8 @@ impl Buffered {
                     data = chunk[..].into();
                     has_room = false;
                 }
-                // Copy the chunk, because holding on to it would keep its connection's whole read buffer in memory.
+                // Copy the chunk, because holding on to it would keep its connection's whole read buffer in
+                // memory.
                 Ok(chunk) => {
                     data.extend_from_slice(&chunk);
                     has_room = memory.try_grow_to(data.len() as u64);
@@ -111,8 +114,9 @@ impl Buffered {
         }
 
         let data = ReservedBytes::wrap(data.freeze(), memory);
-        // A body that outgrew its memory reservation must not stay in memory. Mark it as only partly buffered, even if it has
-        // ended, so that the proxy forwards it instead of keeping it. Trailers that were read are sent only with a whole body.
+        // A body that outgrew its memory reservation must not stay in memory. Mark it as only partly
+        // buffered, even if it has ended, so that the proxy forwards it instead of keeping it. Trailers that
+        // were read are sent only with a whole body.
         let is_whole = has_ended && (has_room || trailers.is_some());
         let rest = (!is_whole).then(|| Mutex::new(TimeoutBody::new(idle_timeout, body).boxed_unsync()));
         Ok(Buffered { data, trailers, rest })
@@ -133,7 +137,8 @@ impl Buffered {
         Some(Buffered { data: self.whole()?.clone(), trailers: self.trailers.clone(), rest: None })
     }
 
-    /// Replaces the buffered part of the body with `data`, whose bytes are accounted for by the reservation `memory`.
+    /// Replaces the buffered part of the body with `data`, whose bytes are accounted for by the reservation
+    /// `memory`.
     pub fn replace(&mut self, data: Bytes, memory: Reservation) {
         self.data = ReservedBytes::wrap(data, memory);
     }
@@ -183,7 +188,8 @@ impl http_body::Body for Buffered {
         self.data.is_empty() && self.trailers.is_none() && self.rest.is_none()
     }
 
-    /// Reports an unknown length if there are trailers, because HTTP/1.1 sends trailers only with chunked encoding.
+    /// Reports an unknown length if there are trailers, because HTTP/1.1 sends trailers only with chunked
+    /// encoding.
     fn size_hint(&self) -> SizeHint {
         match (&self.rest, &self.trailers) {
             (None, None) => SizeHint::with_exact(self.data.len() as u64),

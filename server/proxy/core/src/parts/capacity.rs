@@ -1,15 +1,15 @@
 //! Bounds on the bytes that all calls hold together, in memory or on disk.
 //!
-//! No call waits for capacity, so one caller cannot stall the others. A body that does not fit in memory is written to disk or
-//! streamed.
+//! No call waits for capacity, so one caller cannot stall the others. A body that does not fit in memory is
+//! written to disk or streamed.
 
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// The proxy's limits on memory and disk use. Each kind of body has its own limit, so that large bodies never crowd out small
-/// bodies.
+/// The proxy's limits on memory and disk use. Each kind of body has its own limit, so that large bodies never
+/// crowd out small bodies.
 pub struct Capacities {
     pub small_bodies: Capacity,
     /// Request bodies that the proxy must parse to learn which user or records the call concerns.
@@ -23,7 +23,8 @@ pub struct Capacities {
     pub spool: Capacity,
 }
 
-/// A limit on the bytes that all calls may hold together. The counter is the number of bytes that are still free.
+/// A limit on the bytes that all calls may hold together. The counter is the number of bytes that are still
+/// free.
 pub struct Capacity(Arc<AtomicU64>);
 
 /// Bytes taken from a [`Capacity`]. They are returned when the reservation is dropped.
@@ -64,7 +65,8 @@ impl Capacity {
 }
 
 impl Reservation {
-    /// Grows the reservation to a total of `bytes`. Returns false and changes nothing if too little capacity is free.
+    /// Grows the reservation to a total of `bytes`. Returns false and changes nothing if too little capacity
+    /// is free.
     pub fn try_grow_to(&mut self, bytes: u64) -> bool {
         let more = bytes.saturating_sub(self.allowance + self.taken);
         let fits =

@@ -1,4 +1,5 @@
-//! Decodes and encodes compressed responses. Gzip is the only content coding that the proxy requests from vendors.
+//! Decodes and encodes compressed responses. Gzip is the only content coding that the proxy requests from
+//! vendors.
 
 use std::{
     borrow::Cow,
@@ -90,7 +91,8 @@ impl Decoder {
     }
 }
 
-/// Encodes a body incrementally, and flushes after each chunk. Holds `None` if the body is to stay uncompressed.
+/// Encodes a body incrementally, and flushes after each chunk. Holds `None` if the body is to stay
+/// uncompressed.
 pub struct Encoder(Option<write::GzEncoder<Vec<u8>>>);
 
 impl Encoder {

@@ -76,7 +76,8 @@ pub fn for_vendor(request: Parts, is_body_empty: bool, origin: &Origin) -> Heade
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONNECTION, HeaderValue::from_static("te"));
     }
-    // The proxy must read links, usage and errors in the response, and gzip is the only coding that it can decode.
+    // The proxy must read links, usage and errors in the response, and gzip is the only coding that it can
+    // decode.
     if let Some(codings) = headers.get_mut(header::ACCEPT_ENCODING) {
         *codings = HeaderValue::from_static(if takes_gzip { "gzip" } else { "identity" });
     }
@@ -97,7 +98,8 @@ pub fn for_vendor(request: Parts, is_body_empty: bool, origin: &Origin) -> Heade
     headers
 }
 
-/// Whether a load balancer in front of the proxy adds this header, with addresses that the vendor must not see.
+/// Whether a load balancer in front of the proxy adds this header, with addresses that the vendor must not
+/// see.
 fn reveals_internal_address(name: &str) -> bool {
     matches!(name, "forwarded" | "x-real-ip") || name.starts_with("x-forwarded-")
 }

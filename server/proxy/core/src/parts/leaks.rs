@@ -1,7 +1,8 @@
 //! Finds Tollgate tokens in a request, so that none reaches a vendor.
 //!
-//! SDKs put their API key into a header, Basic authentication, the query or a form. The proxy removes the caller's token from
-//! those places. It refuses a request with a token anywhere else, because removing it could change what the request means.
+//! SDKs put their API key into a header, Basic authentication, the query or a form. The proxy removes the
+//! caller's token from those places. It refuses a request with a token anywhere else, because removing it
+//! could change what the request means.
 
 use std::{borrow::Cow, sync::LazyLock};
 
@@ -34,25 +35,28 @@ pub struct TokenScanner {
 }
 
 impl TokenScanner {
-    /// Scans the next chunk of the body. Returns whether it contains a token, or completes a token from earlier chunks.
+    /// Scans the next chunk of the body. Returns whether it contains a token, or completes a token from
+    /// earlier chunks.
     pub fn finds_token(&mut self, data: &[u8]) -> bool {
         // Join the start of this chunk to the tail, to find a token that spans the boundary.
         self.tail.extend(&data[..data.len().min(TOKEN_BYTES)]);
         let is_found = find_token(&self.tail).or(find_token(data)).is_some();
-        // Keep the new tail. A short chunk is already in `tail` as a whole, after the bytes that came before it.
+        // Keep the new tail. A short chunk is already in `tail` as a whole, after the bytes that came before
+        // it.
         let newest_bytes = if data.len() > TOKEN_BYTES { data } else { &self.tail };
         self.tail = newest_bytes[newest_bytes.len().saturating_sub(TOKEN_BYTES)..].to_vec();
         is_found
     }
 
-    /// How many bytes at the end of the data scanned so far may be the start of a token, and so must not be forwarded yet.
+    /// How many bytes at the end of the data scanned so far may be the start of a token, and so must not be
+    /// forwarded yet.
     pub fn undecided_bytes(&self) -> usize {
         PREFIX_FINDER.find(&self.tail).map_or(0, |start| self.tail.len() - start)
     }
 }
 
-/// Finds the first Tollgate token in `text`. A match must contain a capital letter, because lower-case names, such as those of
-/// Tollgate's metrics, have the same prefix.
+/// Finds the first Tollgate token in `text`. A match must contain a capital letter, because lower-case names,
+/// such as those of Tollgate's metrics, have the same prefix.
 fn find_token(text: &[u8]) -> Option<&str> {
     let is_token = |candidate: &&[u8]| {
         candidate.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
@@ -77,7 +81,8 @@ pub fn take_from_headers(headers: &mut HeaderMap) -> Option<String> {
         .filter_map(|(name, value)| Some((name.clone(), token_in_header(name, value)?)))
         .collect();
 
-    // Prefer the token in `Tollgate-Token`, then one in a usual header for credentials (`false` sorts first), then any other.
+    // Prefer the token in `Tollgate-Token`, then one in a usual header for credentials (`false` sorts first),
+    // then any other.
     found.sort_by_key(|(name, _)| !CREDENTIALS.contains(&name.as_str()));
     let explicit_token = text(headers, "tollgate-token").map(str::to_owned);
     for (name, _) in &found {
@@ -86,8 +91,8 @@ pub fn take_from_headers(headers: &mut HeaderMap) -> Option<String> {
     explicit_token.or(found.into_iter().next().map(|(_, token)| token))
 }
 
-/// Removes the query parameters that hold the caller's token, and returns that token. `known_token` is the token that was found
-/// in the headers, if any.
+/// Removes the query parameters that hold the caller's token, and returns that token. `known_token` is the
+/// token that was found in the headers, if any.
 fn take_from_query(uri: &mut Uri, known_token: Option<&str>) -> Result<Option<String>, Refusal> {
     if has_token(uri.path().as_bytes()) {
         return Err(misplaced("path"));
@@ -106,8 +111,9 @@ pub fn has_token(encoded: &[u8]) -> bool {
     find_token(&Cow::from(percent_decode(encoded))).is_some()
 }
 
-/// Removes the parameters whose value is the caller's token from a query or form. That token is `known_token`, or else the first
-/// token in `form`. Returns the remaining parameters and the token, or `None` if there is no token or one would remain.
+/// Removes the parameters whose value is the caller's token from a query or form. That token is
+/// `known_token`, or else the first token in `form`. Returns the remaining parameters and the token, or
+/// `None` if there is no token or one would remain.
 pub fn without_token(form: &str, known_token: Option<&str>) -> Option<(String, String)> {
     let token = known_token.or_else(|| find_token(form.as_bytes()))?;
     let is_token = |parameter: &&str| parameter.split_once('=').is_some_and(|(_, value)| value == token);
@@ -115,7 +121,8 @@ pub fn without_token(form: &str, known_token: Option<&str>) -> Option<(String, S
     if has_token(rest.as_bytes()) { None } else { Some((rest, token.to_owned())) }
 }
 
-/// Refuses a request that holds the proxy's own token. That may be the administrator's, which can have any form.
+/// Refuses a request that holds the proxy's own token. That may be the administrator's, which can have any
+/// form.
 pub fn check_lacks_secret(secret: &str, request: &Parts, body: &[u8]) -> Result<(), Refusal> {
     let is_found_by_its_form = find_token(secret.as_bytes()).is_some();
     if is_found_by_its_form || secret.len() < ADMINISTRATORS_TOKEN_BYTES_MIN {

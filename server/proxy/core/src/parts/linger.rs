@@ -1,7 +1,7 @@
 //! Drains the body of a request that got its response before the body was read (RFC 9112, 9.6).
 //!
-//! Many HTTP/1 clients send the whole body before they read. If the proxy closed the connection, they would see a broken pipe
-//! instead of the response.
+//! Many HTTP/1 clients send the whole body before they read. If the proxy closed the connection, they would
+//! see a broken pipe instead of the response.
 
 use std::{
     mem,
@@ -23,14 +23,14 @@ use super::{body::Body, headers::expects_continue};
 const LINGER_MAX: Duration = Duration::from_secs(60);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The proxy need not drain an unread request body up to this size. Such a body arrives together with the headers, and the HTTP
-/// library (hyper) discards it.
+/// The proxy need not drain an unread request body up to this size. Such a body arrives together with the
+/// headers, and the HTTP library (hyper) discards it.
 const SMALL_BYTES: u64 = 1 << 10;
 
 struct LingeringBody {
     body: Body,
-    /// Whether the caller is expected to send more of the body. False after the body's end, and while the caller waits for
-    /// `100 Continue`.
+    /// Whether the caller is expected to send more of the body. False after the body's end, and while the
+    /// caller waits for `100 Continue`.
     is_more_coming: bool,
 }
 

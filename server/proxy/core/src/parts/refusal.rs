@@ -23,16 +23,18 @@ pub struct Refusal {
     pub(crate) status: StatusCode,
     /// The code that the caller sees in `Tollgate-Error` and in the body.
     pub reason: Reason,
-    /// The code that operators see in health checks and alerts. It can be more exact: the caller may see `RateLimited` where
-    /// this is `BudgetReached`.
+    /// The code that operators see in health checks and alerts. It can be more exact: the caller may see
+    /// `RateLimited` where this is `BudgetReached`.
     pub(crate) cause: Reason,
     /// The human-readable message.
     pub message: String,
     /// When a retry can succeed.
     pub retry_after: Option<Duration>,
-    /// The exhausted limit applies only to one subject, operation or endpoint, so other calls may still get permits.
+    /// The exhausted limit applies only to one subject, operation or endpoint, so other calls may still get
+    /// permits.
     pub concerns_some_calls: bool,
-    /// Only this call is blocked, because its own earlier attempts got no response and still hold concurrency slots.
+    /// Only this call is blocked, because its own earlier attempts got no response and still hold concurrency
+    /// slots.
     pub concerns_only_this_call: bool,
 }
 
@@ -141,12 +143,13 @@ impl From<Error> for Refusal {
             Error::NotFound { .. } => {
                 Refusal::misconfigured(format!("{message}; define it with `tollgate resource apply`"))
             }
-            // A limit is tracking too many subjects or consumers to add another. The cluster itself is available, so this error
-            // has its own reason.
+            // A limit is tracking too many subjects or consumers to add another. The cluster itself is
+            // available, so this error has its own reason.
             error if error.reason().as_deref() == Some("TOO_MANY_SCOPE_VALUES") => {
                 Refusal::unavailable(Reason::TooManyScopeValues, message)
             }
-            // The template or the proxy's token cannot create another instance until an idle instance is removed.
+            // The template or the proxy's token cannot create another instance until an idle instance is
+            // removed.
             error if is_instance_limit(&error) => {
                 let retry_after = Some(INSTANCE_WAIT);
                 Refusal { retry_after, ..Refusal::unavailable(Reason::TooManyInstances, message) }

@@ -1,10 +1,13 @@
-//! Reads a vendor's response while it streams, to find the call's real cost and any errors inside a successful response.
+//! Reads a vendor's response while it streams, to find the call's real cost and any errors inside a
+//! successful response.
 //!
-//! A permit reserves only an estimate, such as a number of LLM tokens. The relay phase feeds the body to a `Meter`, reports
-//! urgent `Finding`s to the cluster at once, and finally releases the permit with the real amounts from the `Settlement`.
+//! A permit reserves only an estimate, such as a number of LLM tokens. The relay phase feeds the body to a
+//! `Meter`, reports urgent `Finding`s to the cluster at once, and finally releases the permit with the real
+//! amounts from the `Settlement`.
 //!
-//! An `Answer` is a response in the form in which it is sent to the cluster. A *refusal* is a rate limit error, and *figures* are
-//! the vendor's numbers about its limits, such as the points that remain. The vendor's preset says where to find all these.
+//! An `Answer` is a response in the form in which it is sent to the cluster. A *refusal* is a rate limit
+//! error, and *figures* are the vendor's numbers about its limits, such as the points that remain. The
+//! vendor's preset says where to find all these.
 
 mod settle;
 
@@ -62,7 +65,8 @@ struct ScanState {
     early_input: Option<u64>,
     /// The cost that the vendor says it has charged.
     stated_cost: Option<u64>,
-    /// The cost that the vendor required up front for this GraphQL query. Similar queries will reserve this amount.
+    /// The cost that the vendor required up front for this GraphQL query. Similar queries will reserve this
+    /// amount.
     upfront_cost: Option<u64>,
     /// What the first event or document with a refusal or an error has said.
     first_error: Option<Report>,
@@ -78,13 +82,15 @@ struct ScanState {
 
 /// A part of a batch that the vendor has refused.
 struct RefusedPart {
-    /// The index of the part's group. A group is the parts that share a permit, such as all requests to one mailbox.
+    /// The index of the part's group. A group is the parts that share a permit, such as all requests to one
+    /// mailbox.
     group: usize,
     report: Report,
     response: PartResponse,
 }
 
-/// Information that affects other calls, such as a rate limit error, and so is reported before the permit is released.
+/// Information that affects other calls, such as a rate limit error, and so is reported before the permit is
+/// released.
 pub struct Finding {
     pub answer: Answer,
     /// The position of the group of a batch that the finding is about. `None`: the call's own permit.
@@ -99,12 +105,14 @@ pub struct Settlement {
     pub answer: Answer,
     /// The LLM tokens that the call used, by dimension.
     pub amounts: Vec<(String, u64)>,
-    /// Set if the vendor continues the LLM call in the background. Holds the id under which its result can be fetched later.
+    /// Set if the vendor continues the LLM call in the background. Holds the id under which its result can be
+    /// fetched later.
     pub background: Option<(String, LlmCall)>,
 }
 
 impl Meter {
-    /// Creates a meter. Returns `None` if there is nothing to extract from this response, or if it cannot be decompressed.
+    /// Creates a meter. Returns `None` if there is nothing to extract from this response, or if it cannot be
+    /// decompressed.
     pub fn of(
         call: &Call,
         status: StatusCode,
@@ -125,7 +133,8 @@ impl Meter {
             return None;
         }
 
-        // Collect the fields to extract from the body. An LLM response that is a JSON list is read as a stream of events.
+        // Collect the fields to extract from the body. An LLM response that is a JSON list is read as a
+        // stream of events.
         let mut read_options = ReadOptions { list_is_stream: usage.is_some(), ..ReadOptions::default() };
         if status.is_success() {
             read_options.batch = batch_format.cloned();
@@ -171,21 +180,23 @@ impl Meter {
         self.decoder = decoder;
     }
 
-    /// Keeps the headers out of later reports, because they were already reported when the response began. Standard rate limit
-    /// headers state relative times, so a second report would pause calls again. Does nothing if the vendor has a preset.
+    /// Keeps the headers out of later reports, because they were already reported when the response began.
+    /// Standard rate limit headers state relative times, so a second report would pause calls again. Does
+    /// nothing if the vendor has a preset.
     pub fn omit_standard_headers(&mut self) {
         if self.params.preset.is_none() {
             self.answer = Answer::new(self.answer.status());
         }
     }
 
-    /// Records that the response rejects the call although its status is a success, as for an invalid GraphQL query.
+    /// Records that the response rejects the call although its status is a success, as for an invalid GraphQL
+    /// query.
     pub fn record_rejection(&mut self) {
         self.found.is_rejected = true;
     }
 
-    /// Takes the new findings while the body is still being read. Refused parts of a batch are held back, so that each group is
-    /// reported once.
+    /// Takes the new findings while the body is still being read. Refused parts of a batch are held back, so
+    /// that each group is reported once.
     pub fn take_findings_so_far(&mut self) -> Vec<Finding> {
         mem::take(&mut self.found.unreported)
     }
@@ -212,7 +223,8 @@ impl Meter {
         Finding { answer, group: Some(group), is_refusal: true, is_out_of_credit: false }
     }
 
-    /// Processes an *excerpt*: one JSON document or stream event, reduced to the fields that the meter asked for.
+    /// Processes an *excerpt*: one JSON document or stream event, reduced to the fields that the meter asked
+    /// for.
     fn process_excerpt(&mut self, excerpt: Value) {
         self.read_costs(&excerpt);
         if self.found.first_error.is_none() {
@@ -270,8 +282,8 @@ impl Meter {
         let prompts = &self.instance.upstream.prompts;
         prompts.learn_input(llm_call, input, None);
 
-        // Report the real input now. A prompt in the vendor's cache may use far fewer tokens than were reserved, and the excess
-        // would block other calls until the stream ends.
+        // Report the real input now. A prompt in the vendor's cache may use far fewer tokens than were
+        // reserved, and the excess would block other calls until the stream ends.
         let output = prompts.estimate(llm_call).output;
         let mut answer = Answer::new(200);
         for (dimension, amount) in llm_call.amounts(Tokens { input, output }) {
@@ -314,7 +326,8 @@ pub fn with_amounts(release: Release, amounts: Vec<(String, u64)>) -> Release {
     amounts.into_iter().fold(release, |release, (dimension, amount)| release.amount(dimension, amount))
 }
 
-/// Classifies a document or event of a successful response. Returns a report only if it is a refusal or an error.
+/// Classifies a document or event of a successful response. Returns a report only if it is a refusal or an
+/// error.
 fn classify_error(preset: &Preset, status: u16, excerpt: &Value) -> Option<Report> {
     // Skip the classification if there is no error code, as in most events of a stream.
     let has_code = preset.code_at.iter().any(|pointer| !pointer.select(excerpt).is_empty());

@@ -1,5 +1,5 @@
-//! Serves `GET /_upstreams/RESOURCE`, which lists the vendor URLs that an upstream replaces. `tollgate run` uses the list to
-//! decide which requests of a program to send through the proxy.
+//! Serves `GET /_upstreams/RESOURCE`, which lists the vendor URLs that an upstream replaces. `tollgate run`
+//! uses the list to decide which requests of a program to send through the proxy.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,8 +38,8 @@ pub async fn describe(
     mut headers: HeaderMap,
 ) -> Result<Response<Body>, Refusal> {
     let deadline = Instant::now() + CLUSTER_WAIT;
-    // Authenticate the caller. Require rights for `name` only if it is a complete resource name. If a model or a tenant is still
-    // missing from it, the rights are checked on each later call.
+    // Authenticate the caller. Require rights for `name` only if it is a complete resource name. If a model
+    // or a tenant is still missing from it, the rights are checked on each later call.
     let action = Action::Call(name.trim_end_matches("/*"));
     let has_rights_for_name =
         match context.access.authorise(action, leaks::take_from_headers(&mut headers), deadline).await {
@@ -68,8 +68,9 @@ pub async fn describe(
     Ok(response)
 }
 
-/// Finds the upstreams whose resource or path is `name`, and returns them without a tenant. If there are none, reads the last
-/// segment as a tenant: `hubspot/acme` gives the upstreams of `hubspot/*`, each with `Some("acme")`.
+/// Finds the upstreams whose resource or path is `name`, and returns them without a tenant. If there are
+/// none, reads the last segment as a tenant: `hubspot/acme` gives the upstreams of `hubspot/*`, each with
+/// `Some("acme")`.
 fn upstreams_serving<'a>(upstreams: &'a Upstreams, name: &'a str) -> Vec<(&'a Upstream, Option<&'a str>)> {
     let has_name = |upstream: &Upstream, name: &str| {
         let path_without_slash = upstream.prefix.get(1..);
@@ -86,7 +87,8 @@ fn upstreams_serving<'a>(upstreams: &'a Upstreams, name: &'a str) -> Vec<(&'a Up
     templates.map(|upstream| (&**upstream, Some(tenant))).collect()
 }
 
-/// Lists the vendor origins for an upstream or one of its tenants, and the path at which the proxy serves them.
+/// Lists the vendor origins for an upstream or one of its tenants, and the path at which the proxy serves
+/// them.
 async fn addresses(upstream: &Upstream, tenant: Option<&str>) -> Result<Addresses, Refusal> {
     let tenant = tenant.map(check_tenant).transpose()?;
     let definition =
@@ -115,8 +117,9 @@ async fn addresses(upstream: &Upstream, tenant: Option<&str>) -> Result<Addresse
 fn vendor_origins(upstream: &Upstream, definition: &Definition, tenant: Option<&str>) -> Vec<OriginPattern> {
     let preset = upstream.preset(definition);
     let preset_origins = preset.iter().flat_map(|preset| preset.origin.iter().chain(&preset.other_origins));
-    // Leave out a preset's pattern such as `{tenant}.vendor.com` if the upstream's own origin is in that domain. That origin
-    // already identifies the account, and requests for other accounts must not be sent to it.
+    // Leave out a preset's pattern such as `{tenant}.vendor.com` if the upstream's own origin is in that
+    // domain. That origin already identifies the account, and requests for other accounts must not be sent to
+    // it.
     let is_covered_by_own_origin = |pattern: &OriginPattern| {
         pattern.has_tenant() && pattern.base().shares_domain_with(upstream.origin.base())
     };
@@ -124,7 +127,8 @@ fn vendor_origins(upstream: &Upstream, definition: &Definition, tenant: Option<&
         .into_iter()
         .chain(preset_origins.filter(|pattern| !is_covered_by_own_origin(pattern)));
 
-    // An upstream without tenants has its account in the last segment of its resource, such as `acme` in `zendesk/acme`.
+    // An upstream without tenants has its account in the last segment of its resource, such as `acme` in
+    // `zendesk/acme`.
     let default_account =
         if upstream.selector.by_tenant { None } else { upstream.resource().rsplit('/').next() };
     let mut origins: Vec<_> = match tenant.or(default_account) {

@@ -1,5 +1,5 @@
-//! Hooks for crates that build on the proxy, for example to store calls and send them later. An extension can add routes, take
-//! over calls, and contribute to health checks and reports.
+//! Hooks for crates that build on the proxy, for example to store calls and send them later. An extension can
+//! add routes, take over calls, and contribute to health checks and reports.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::{
 /// The future of a response.
 pub type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Refusal>>;
 
-/// Produces the response to a call that the extension has taken over, instead of the proxy sending it to the vendor.
+/// Produces the response to a call that the extension has taken over, instead of the proxy sending it to the
+/// vendor.
 pub type Handler = Box<dyn for<'c> FnOnce(&'c mut Call) -> ResponseFuture<'c> + Send>;
 
 /// Whether an extension or an upstream gets a path that both serve.
@@ -38,11 +39,12 @@ pub trait Extension: Send + Sync {
     /// The extension's database, if it has one, as a place for the tokens of OAuth authorizations (grants).
     fn grant_table(&self) -> Option<Arc<dyn GrantTable>>;
 
-    /// If the extension serves this path, says whether it goes before an upstream with the same path. Otherwise `None`.
+    /// If the extension serves this path, says whether it goes before an upstream with the same path.
+    /// Otherwise `None`.
     fn claim(&self, path: &str) -> Option<Precedence>;
 
-    /// Serves a request whose path the extension has claimed. `is_dedicated` says that the caller came through an
-    /// upstream's own port or host name, and so must not reach other upstreams.
+    /// Serves a request whose path the extension has claimed. `is_dedicated` says that the caller came
+    /// through an upstream's own port or host name, and so must not reach other upstreams.
     fn serve(
         &self,
         context: Arc<Context>,

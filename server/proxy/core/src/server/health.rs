@@ -16,8 +16,8 @@ use crate::{
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 impl Proxy {
-    /// Fails if no upstream can be served. A long queue does not fail the check, because all proxies share the cluster's queue,
-    /// so another proxy would be no faster.
+    /// Fails if no upstream can be served. A long queue does not fail the check, because all proxies share
+    /// the cluster's queue, so another proxy would be no faster.
     pub fn readiness(&self) -> Result<(), String> {
         let mut first_problem = None;
         for upstream in self.upstreams().iter() {
@@ -53,8 +53,8 @@ impl Proxy {
     }
 }
 
-/// Describes a working upstream, or returns its problem. `proxy_problem` is a problem of the whole proxy. It comes from
-/// `Proxy::extension`, the hooks through which a higher crate adds deferred calls.
+/// Describes a working upstream, or returns its problem. `proxy_problem` is a problem of the whole proxy. It
+/// comes from `Proxy::extension`, the hooks through which a higher crate adds deferred calls.
 pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>) -> Result<String, Refusal> {
     let problem = upstream.definition.problem().or_else(|| upstream.credentials.as_ref()?.problem());
     let problem = problem.or(proxy_problem);
@@ -71,10 +71,12 @@ pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>
     let seconds = |time: Duration| duration::format(Duration::from_secs(time.as_secs()));
     let queue = format!("{} waiting, the longest for {}", backlog.waiting, seconds(backlog.longest_wait));
     let stalled = |why| Err(Refusal::unavailable(Reason::Stalled, format!("stalled: {why}")));
-    // `blocked_for` is what remains of the wait of the last refused call. A wait without an end counts down from `Duration::MAX`.
+    // `blocked_for` is what remains of the wait of the last refused call. A wait without an end counts down
+    // from `Duration::MAX`.
     let is_blocked_indefinitely = backlog.blocked_for > Duration::MAX / 2;
     if upstream.is_template() {
-        // Report a template as healthy despite long waits or failed calls, because they may affect only one tenant or model.
+        // Report a template as healthy despite long waits or failed calls, because they may affect only one
+        // tenant or model.
         Ok(format!("working: {queue}"))
     } else if is_blocked_indefinitely {
         stalled(format!("the last call was refused until an operator acts; {queue}"))
@@ -85,8 +87,8 @@ pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>
     }
 }
 
-/// Whether a failure concerns all calls of the upstream. With a template, such as `hubspot/*`, most failures concern only one
-/// tenant or model, unless all share the failing host or credential.
+/// Whether a failure concerns all calls of the upstream. With a template, such as `hubspot/*`, most failures
+/// concern only one tenant or model, unless all share the failing host or credential.
 fn concerns_all_calls(upstream: &Upstream, failure: &Refusal) -> bool {
     match failure.reason {
         Reason::ClusterUnavailable => true,

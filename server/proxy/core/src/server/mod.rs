@@ -86,8 +86,9 @@ impl Proxy {
         }
     }
 
-    /// Validates a configuration and reads the files that it names, without using it yet. `trust` returns a TLS configuration
-    /// that trusts the certificate authorities in a file, or the system's for `None`. An error is a message for the operator.
+    /// Validates a configuration and reads the files that it names, without using it yet. `trust` returns a
+    /// TLS configuration that trusts the certificate authorities in a file, or the system's for `None`. An
+    /// error is a message for the operator.
     pub fn prepare(
         &self,
         configs: Vec<UpstreamConfig>,
@@ -101,7 +102,8 @@ impl Proxy {
         Upstreams::new(&self.context, configs, &self.upstreams(), trust)
     }
 
-    /// Sends new calls to these upstreams. Calls that have already arrived finish with their previous upstream.
+    /// Sends new calls to these upstreams. Calls that have already arrived finish with their previous
+    /// upstream.
     pub fn switch(&self, upstreams: Upstreams) {
         *self.upstreams.write() = Arc::new(upstreams);
         self.switched.notify_one();
@@ -112,7 +114,8 @@ impl Proxy {
         self.upstreams.read().clone()
     }
 
-    /// Checks that the token in `headers` allows reading the whole cluster. A node requires the same permission for its metrics.
+    /// Checks that the token in `headers` allows reading the whole cluster. A node requires the same
+    /// permission for its metrics.
     pub async fn admit_reader(&self, mut headers: HeaderMap) -> Result<(), Refusal> {
         let secret = leaks::take_from_headers(&mut headers);
         self.context.access.authorise(Action::Monitor, secret, Instant::now()).await.map(drop)
@@ -128,9 +131,10 @@ impl Proxy {
         self.context.grants.close().await;
     }
 
-    /// Handles one request from the address `caller`, unless the embedding program has found a reason to refuse it (`admission`).
-    /// Dropping the future removes the call from the queue. The summary is `None` for the proxy's own routes, and for requests
-    /// that are rejected before they reach an upstream. `listen_port` says on which port the request has arrived.
+    /// Handles one request from the address `caller`, unless the embedding program has found a reason to
+    /// refuse it (`admission`). Dropping the future removes the call from the queue. The summary is `None`
+    /// for the proxy's own routes, and for requests that are rejected before they reach an upstream.
+    /// `listen_port` says on which port the request has arrived.
     pub fn handle(
         &self,
         request: Request<Body>,
@@ -138,7 +142,8 @@ impl Proxy {
         caller: Option<IpAddr>,
         admission: Result<(), Refusal>,
     ) -> impl Future<Output = (Response<Body>, Option<Summary>)> + Send + use<> {
-        // If the proxy responds early, drain the body, so that the caller sees the response instead of a broken pipe.
+        // If the proxy responds early, drain the body, so that the caller sees the response instead of a
+        // broken pipe.
         let request = linger(request);
         let settings = &self.context.settings;
         let log_line = AccessLogEntry::begin(&request, caller, settings.access_log);
@@ -148,7 +153,8 @@ impl Proxy {
         let answer = match target {
             Ok(Target::Upstream { instances, is_dedicated }) => {
                 let served = self.serve(instances, is_dedicated, request, log_line);
-                // `left_future` and `right_future` give the two futures one type, without boxing this common case.
+                // `left_future` and `right_future` give the two futures one type, without boxing this common
+                // case.
                 return served.map(|(response, summary)| (response, Some(summary))).left_future();
             }
             Ok(Target::Webhook(instances)) => {
@@ -171,8 +177,8 @@ impl Proxy {
         answer.map(respond).right_future()
     }
 
-    /// Decides which part of the proxy serves a request. A *dedicated* port or host name belongs to one upstream. Otherwise the
-    /// path selects the upstream.
+    /// Decides which part of the proxy serves a request. A *dedicated* port or host name belongs to one
+    /// upstream. Otherwise the path selects the upstream.
     fn find_target(&self, request: &Request<Body>, listen_port: ListenPort) -> Result<Target, Refusal> {
         let upstreams = self.upstreams.read();
         // If callers need a token, the error for an unknown path must not list the upstreams.
@@ -206,7 +212,8 @@ impl Proxy {
         }
     }
 
-    /// Serves a call to an upstream. `is_dedicated` says that the caller came through the upstream's own port or host name.
+    /// Serves a call to an upstream. `is_dedicated` says that the caller came through the upstream's own port
+    /// or host name.
     fn serve(
         &self,
         instances: Arc<Instances>,
@@ -249,7 +256,8 @@ impl Proxy {
                     (Err(upstream.retry_schedule.stagger_retry_after(refusal)), Summary::default())
                 }
             };
-            // Record the answer in the health check, the metrics and the access log, and turn an error into a response.
+            // Record the answer in the health check, the metrics and the access log, and turn an error into a
+            // response.
             conclude(&upstream, ended, log_line, arrived)
         }
     }
@@ -271,8 +279,9 @@ enum Target {
     },
 }
 
-/// The part of the path that is used to select the upstream. The header `Tollgate-Base-Path` can shorten it. For example, with
-/// upstreams at `/crm` and `/crm/eu`, the base path `/crm` sends `/crm/eu/contacts` to the first upstream.
+/// The part of the path that is used to select the upstream. The header `Tollgate-Base-Path` can shorten it.
+/// For example, with upstreams at `/crm` and `/crm/eu`, the base path `/crm` sends `/crm/eu/contacts` to the
+/// first upstream.
 fn base_path(request: &Request<Body>) -> &str {
     let path = request.uri().path();
     let is_path_prefix =
@@ -295,7 +304,8 @@ fn refuse_malformed(request: &Request<Body>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Rejects the kinds of requests that the proxy does not support: tunnels, forward proxy requests, and `TRACE`.
+/// Rejects the kinds of requests that the proxy does not support: tunnels, forward proxy requests, and
+/// `TRACE`.
 fn refuse_unsupported(request: &Request<Body>) -> Result<(), Refusal> {
     let upgrades = request.headers().get_all(UPGRADE).iter().filter_map(|value| value.to_str().ok());
     let is_websocket = upgrades.into_iter().any(|value| value.to_ascii_lowercase().contains("websocket"));

@@ -46,7 +46,8 @@ impl Default for ReportState {
 }
 
 impl Proxy {
-    /// Periodically reloads definitions and secrets, and reports this proxy's status to the cluster. Never returns.
+    /// Periodically reloads definitions and secrets, and reports this proxy's status to the cluster. Never
+    /// returns.
     pub async fn maintain(&self) {
         tokio::join!(
             self.refresh_periodically(),
@@ -136,8 +137,8 @@ impl Proxy {
     }
 }
 
-/// Collects an upstream's statistics since the last report, and starts a new period. `room` is the number of failing tenants that
-/// still fit into the report, and is reduced by the number that this upstream adds.
+/// Collects an upstream's statistics since the last report, and starts a new period. `room` is the number of
+/// failing tenants that still fit into the report, and is reduced by the number that this upstream adds.
 fn upstream_report(instances: &Instances, proxy_problem: Option<Refusal>, room: &mut usize) -> ProxyUpstream {
     let upstream = &instances.upstream;
     let failing = instances.failing_tenants();
@@ -191,8 +192,9 @@ fn cause_for_alerts(upstream: &Upstream, health_error: Option<&Refusal>) -> Opti
     }
 }
 
-/// Returns the cause of frequent failures that arise in the proxy itself, such as a missing credential. Nothing else would reveal
-/// them for a template: failed calls do not fail its health check, and the cluster gets no feedback about these calls.
+/// Returns the cause of frequent failures that arise in the proxy itself, such as a missing credential.
+/// Nothing else would reveal them for a template: failed calls do not fail its health check, and the cluster
+/// gets no feedback about these calls.
 fn cause_within_proxy(upstream: &Upstream) -> Option<Reason> {
     let problem = upstream.counts.recent.problem()?;
     let arises_in_proxy = matches!(

@@ -1,4 +1,5 @@
-//! Decides what a caller may do at the proxy. Every route asks [`Access::authorise`], which refuses if it cannot find out.
+//! Decides what a caller may do at the proxy. Every route asks [`Access::authorise`], which refuses if it
+//! cannot find out.
 
 use std::sync::Arc;
 
@@ -48,7 +49,8 @@ impl Access {
         Access { checks: TokenChecks::new(client), requires_tokens }
     }
 
-    /// Fails unless the caller that presents `secret` may perform the action. Returns its token, if it has sent one.
+    /// Fails unless the caller that presents `secret` may perform the action. Returns its token, if it has
+    /// sent one.
     pub async fn authorise(
         &self,
         action: Action<'_>,
@@ -134,7 +136,8 @@ pub struct Bearer {
 }
 
 impl Bearer {
-    /// The token's team, or its name if it has no team. `None` if the cluster runs an older version that does not report teams.
+    /// The token's team, or its name if it has no team. `None` if the cluster runs an older version that does
+    /// not report teams.
     pub fn team(&self) -> Option<&str> {
         let details = self.token.token.as_ref()?;
         Some(if details.team.is_empty() { &*details.name } else { &*details.team })

@@ -18,7 +18,8 @@ use crate::parts::{reason::Reason, refusal::Refusal};
 /// The timeout for reading a definition. It is longer than a leader failover.
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// After a failed read of the definition, calls get the same error for this long before the proxy asks the cluster again.
+/// After a failed read of the definition, calls get the same error for this long before the proxy asks the
+/// cluster again.
 const FAILURE_LASTS: Duration = Duration::from_millis(500);
 
 /// The result for a cost, amount or burst that no limit bounds.
@@ -28,7 +29,8 @@ const UNLIMITED: u64 = u64::MAX;
 pub struct Definition(pub Resource);
 
 impl Definition {
-    /// Whether the resource was edited or resumed, or a key became usable again, since `earlier`. Refused calls may then succeed.
+    /// Whether the resource was edited or resumed, or a key became usable again, since `earlier`. Refused
+    /// calls may then succeed.
     pub fn is_edited_or_resumed_since(&self, earlier: &Definition) -> bool {
         let is_resumed = earlier.0.pause.is_some() && self.0.pause.is_none();
         // `key_statuses` lists only the keys that are paused, draining or disabled.
@@ -50,7 +52,8 @@ impl Definition {
         self.0.limits.iter().any(|limit| limit.scope() == scope)
     }
 
-    /// The largest amount of `dimension` that one permit can be granted. `None` if no limit counts that dimension.
+    /// The largest amount of `dimension` that one permit can be granted. `None` if no limit counts that
+    /// dimension.
     pub fn max_amount(&self, dimension: &str) -> Option<u64> {
         self.max_grant_where(|limit| limit.dimension == dimension)
     }
@@ -87,8 +90,8 @@ impl Definition {
         tightenings.map(|tightened| tightened.amount).fold(configured, u64::min)
     }
 
-    /// The largest number of calls that the resource can grant in one burst. Limits that apply only to some operations, or per
-    /// consumer or subject, are ignored.
+    /// The largest number of calls that the resource can grant in one burst. Limits that apply only to some
+    /// operations, or per consumer or subject, are ignored.
     pub fn burst(&self) -> u64 {
         self.limits_of_all_calls().filter_map(|limit| self.burst_of(limit)).min().unwrap_or(UNLIMITED)
     }
@@ -99,7 +102,8 @@ impl Definition {
             Kind::FixedWindow(window) => window.amount,
             Kind::SlidingWindow(window) => window.amount,
             Kind::Concurrency(concurrency) => concurrency.slots.into(),
-            // A leaky bucket grants up to 50 ms worth of permits at once, which is a twentieth if its period is a second.
+            // A leaky bucket grants up to 50 ms worth of permits at once, which is a twentieth if its period
+            // is a second.
             Kind::LeakyBucket(bucket) => bucket.amount.div_ceil(20),
         };
         match limit.scope() {
@@ -135,12 +139,14 @@ pub struct LiveDefinition {
     known: Mutex<Option<Arc<Definition>>>,
     /// When and why the last read failed. `None` after a success.
     failure: Mutex<Option<(Instant, Refusal)>>,
-    /// Held while a call reads the definition from the cluster. The value is the time at which the last such read began.
+    /// Held while a call reads the definition from the cluster. The value is the time at which the last such
+    /// read began.
     reading: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl LiveDefinition {
-    /// Returns the cached definition. If none is cached, reads it from the cluster, and retries while the cluster is unavailable.
+    /// Returns the cached definition. If none is cached, reads it from the cluster, and retries while the
+    /// cluster is unavailable.
     pub async fn get(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
         if let Some(known) = self.known.lock().clone() {
             return Ok(known);
@@ -158,10 +164,12 @@ impl LiveDefinition {
         self.known.lock().clone()
     }
 
-    /// Refreshes the definition and returns it, or the cached definition if the read fails. Concurrent calls share one read.
+    /// Refreshes the definition and returns it, or the cached definition if the read fails. Concurrent calls
+    /// share one read.
     pub async fn refresh(&self, client: &Client, resource: &str) -> Option<Arc<Definition>> {
         let requested_at = Instant::now();
-        // The lock is held during the read. A read that began while this call waited for the lock is fresh enough.
+        // The lock is held during the read. A read that began while this call waited for the lock is fresh
+        // enough.
         let mut last_read = self.reading.lock().await;
         if last_read.is_none_or(|began| began < requested_at) {
             let began = Instant::now();
@@ -172,7 +180,8 @@ impl LiveDefinition {
         self.known.lock().clone()
     }
 
-    /// Reads a definition that is not cached yet. Concurrent calls wait for one read, and share its result or its error.
+    /// Reads a definition that is not cached yet. Concurrent calls wait for one read, and share its result or
+    /// its error.
     async fn read_first(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
         let _reading = self.reading.lock().await;
         let failure =
@@ -185,7 +194,8 @@ impl LiveDefinition {
         }
     }
 
-    /// Reads the definition from the cluster and caches it. After a failure, the previous definition stays in use.
+    /// Reads the definition from the cluster and caches it. After a failure, the previous definition stays in
+    /// use.
     pub async fn read(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
         match client.clone().with_deadline(DEADLINE).resources().get(resource).await {
             Ok(read) => {

@@ -1,4 +1,5 @@
-//! Warns of `Tollgate-*` request headers that have no effect. Their values may be secret, and are never logged.
+//! Warns of `Tollgate-*` request headers that have no effect. Their values may be secret, and are never
+//! logged.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +53,8 @@ impl IgnoredHeaders {
     }
 }
 
-/// Explains why a header has no effect. A plain `Idempotency-Key` always has an effect, because the vendor receives it.
+/// Explains why a header has no effect. A plain `Idempotency-Key` always has an effect, because the vendor
+/// receives it.
 fn why_ignored(name: &str, is_deferred: bool) -> Option<&'static str> {
     let setting = name.strip_prefix("tollgate-")?;
     if setting == "idempotency-key" && !is_deferred {

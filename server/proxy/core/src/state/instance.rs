@@ -1,7 +1,7 @@
 //! An instance: the resource on which a call counts, and everything that must not be shared between tenants.
 //!
-//! An ordinary upstream has one instance. The upstream of a template, such as `hubspot/*`, has one for each tenant or LLM model
-//! that is in use. [`Instances`](super::instances::Instances) keeps them.
+//! An ordinary upstream has one instance. The upstream of a template, such as `hubspot/*`, has one for each
+//! tenant or LLM model that is in use. [`Instances`](super::instances::Instances) keeps them.
 
 use std::sync::Arc;
 
@@ -27,8 +27,9 @@ use crate::{
 /// The explanation for users if a tenant's stored secrets are [lost](crate::config::TenantSecrets::is_lost).
 pub const LOST: &str = "the store was restored from before its last change, or its secrets are damaged; connect or remove it again";
 
-/// The proxy's state for one resource. It is replaced by a new `Instance`, its *successor*, when its configuration or credentials
-/// are read again. A running call keeps the old value, and both share state such as the prefetched permits.
+/// The proxy's state for one resource. It is replaced by a new `Instance`, its *successor*, when its
+/// configuration or credentials are read again. A running call keeps the old value, and both share state such
+/// as the prefetched permits.
 pub struct Instance {
     pub upstream: Arc<Upstream>,
     /// The name of the resource.
@@ -37,7 +38,8 @@ pub struct Instance {
     pub family: Option<String>,
     /// The tenant as it was when the instance was opened.
     pub(crate) tenant: Arc<Tenant>,
-    /// The version of the whole tenant table at that time. While it is unchanged, the tenant need not be looked up again.
+    /// The version of the whole tenant table at that time. While it is unchanged, the tenant need not be
+    /// looked up again.
     tenants_version: u64,
     /// The vendor's base URL, with the tenant filled in.
     pub origin: Origin,
@@ -66,8 +68,8 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Creates an instance that replaces `previous`, and reads the tenant's credentials. A template's instance reads its
-    /// definition later, when a call first needs it.
+    /// Creates an instance that replaces `previous`, and reads the tenant's credentials. A template's
+    /// instance reads its definition later, when a call first needs it.
     pub(super) fn open(
         upstream: &Arc<Upstream>,
         selection: &Selection<'_>,
@@ -80,10 +82,11 @@ impl Instance {
             .of(&tenant.name)
             .map_err(|rule| Refusal::invalid(format!("the tenant {rule}")))?;
 
-        // `removed_at` is the version of the tenant's last removal. If it has changed, the name may now belong to another
-        // customer, who must inherit nothing.
+        // `removed_at` is the version of the tenant's last removal. If it has changed, the name may now
+        // belong to another customer, who must inherit nothing.
         let previous = previous.filter(|old| old.tenant.removed_at == tenant.removed_at);
-        // Connections and credentials depend on the configuration. A reload creates a new `Upstream`, and they do not survive it.
+        // Connections and credentials depend on the configuration. A reload creates a new `Upstream`, and
+        // they do not survive it.
         let previous_with_same_config = previous.filter(|old| Arc::ptr_eq(&old.upstream, upstream));
         let credentials = match &upstream.credentials {
             Some(shared) => shared.clone(),
@@ -144,15 +147,17 @@ impl Instance {
     }
 }
 
-/// Reads a tenant's credentials. If its files exist but cannot be used, for example while they are being replaced, the tenant keeps
-/// the credentials that it had. Errors do not reveal the names of files to callers.
+/// Reads a tenant's credentials. If its files exist but cannot be used, for example while they are being
+/// replaced, the tenant keeps the credentials that it had. Errors do not reveal the names of files to
+/// callers.
 fn tenant_credentials(
     upstream: &Upstream,
     tenant: &Tenant,
     predecessor: Option<&Instance>,
 ) -> Result<Arc<Credentials>, Refusal> {
     let name = &tenant.name;
-    // Use no credential file until the store has been read, because the file may belong to a tenant that was removed.
+    // Use no credential file until the store has been read, because the file may belong to a tenant that was
+    // removed.
     if upstream.context.tenants.is_incomplete() {
         let message = "the proxy has not been able to read the tenants from its store; its log says why";
         return Err(Refusal::unavailable(Reason::StoreUnavailable, message));
@@ -162,7 +167,8 @@ fn tenant_credentials(
     }
     match upstream.open_credentials(tenant) {
         Ok(credentials) => {
-            // OAuth state may have been reused from an earlier instance, with old secrets. `maintain` reads them again.
+            // OAuth state may have been reused from an earlier instance, with old secrets. `maintain` reads
+            // them again.
             credentials.maintain();
             Ok(Arc::new(credentials))
         }

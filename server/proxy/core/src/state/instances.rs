@@ -1,8 +1,9 @@
-//! The instances of one upstream. An ordinary upstream has one instance. A template such as `hubspot/*` has an instance for each
-//! tenant or LLM model in use, such as `hubspot/4711`.
+//! The instances of one upstream. An ordinary upstream has one instance. A template such as `hubspot/*` has
+//! an instance for each tenant or LLM model in use, such as `hubspot/4711`.
 //!
-//! The proxy does not poll a template's instances. Instead, a call replaces its instance if that is a few seconds old, which
-//! reads the definition and the credentials again. An idle tenant therefore costs no work, and is soon forgotten.
+//! The proxy does not poll a template's instances. Instead, a call replaces its instance if that is a few
+//! seconds old, which reads the definition and the credentials again. An idle tenant therefore costs no work,
+//! and is soon forgotten.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -35,7 +36,8 @@ const IDLE_FOR: Duration = Duration::from_secs(300);
 /// When a table has this many instances, it drops all that have no running call.
 const INSTANCES_MAX: usize = 50_000;
 
-/// Holds the newest instance of one name. Each name has its own lock, so reading one tenant's files does not block the table.
+/// Holds the newest instance of one name. Each name has its own lock, so reading one tenant's files does not
+/// block the table.
 type TableEntry = Arc<Mutex<Option<Arc<Instance>>>>;
 
 /// An upstream and its instances.
@@ -46,9 +48,11 @@ pub struct Instances {
     only: Option<Arc<Instance>>,
     /// The instances of a template. The table outlives a reload.
     by_name: Arc<Mutex<HashMap<String, TableEntry>>>,
-    /// Why tenants with recent calls have no credential or get no access token, by instance name. `sweep` rebuilds it.
+    /// Why tenants with recent calls have no credential or get no access token, by instance name. `sweep`
+    /// rebuilds it.
     failing: Mutex<BTreeMap<String, TenantFailure>>,
-    /// The tenants whose calls were refused for lack of a credential. `sweep` copies the frequent ones into `failing`.
+    /// The tenants whose calls were refused for lack of a credential. `sweep` copies the frequent ones into
+    /// `failing`.
     refused: RefusedTenants,
 }
 
@@ -78,8 +82,8 @@ impl Instances {
         })
     }
 
-    /// Returns the selected instance, and opens it if it is missing or outdated. Fails if the tenant is invalid or has no
-    /// credential.
+    /// Returns the selected instance, and opens it if it is missing or outdated. Fails if the tenant is
+    /// invalid or has no credential.
     pub fn get(&self, selection: &Selection<'_>) -> Result<Arc<Instance>, Refusal> {
         if let Some(only) = &self.only {
             return Ok(only.clone());
@@ -97,7 +101,8 @@ impl Instances {
     }
 
     fn is_up_to_date(&self, instance: &Instance) -> bool {
-        // A reload replaces `upstream`, so an instance that points to another one has an outdated configuration.
+        // A reload replaces `upstream`, so an instance that points to another one has an outdated
+        // configuration.
         Arc::ptr_eq(&instance.upstream, &self.upstream)
             && instance.opened_at.elapsed() < FRESH_FOR
             && instance.has_current_tenant()
@@ -114,7 +119,8 @@ impl Instances {
         }
     }
 
-    /// The instance with this name, if this proxy has one. An ordinary upstream returns its only instance for any name.
+    /// The instance with this name, if this proxy has one. An ordinary upstream returns its only instance for
+    /// any name.
     pub fn find(&self, name: &str) -> Option<Arc<Instance>> {
         let entry = self.by_name.lock().get(name).cloned();
         self.only.clone().or_else(|| entry?.lock().clone())
@@ -129,13 +135,15 @@ impl Instances {
         self.sweep();
     }
 
-    /// Tells the cluster that this proxy caches the upstream's responses. All proxies then report calls that change the vendor's
-    /// data, so that stale responses are invalidated.
+    /// Tells the cluster that this proxy caches the upstream's responses. All proxies then report calls that
+    /// change the vendor's data, so that stale responses are invalidated.
     async fn announce_cache(&self) {
-        // Any `check_cache` request tells the cluster that the resource is cached, so the response is not needed.
+        // Any `check_cache` request tells the cluster that the resource is cached, so the response is not
+        // needed.
         let request =
             CheckCacheRequest { resource: self.upstream.resource().to_owned(), key: prefix::ALL.to_owned() };
-        // Ignore a failure here. Every call that uses the cache sends its own `check_cache` request, and reports the error then.
+        // Ignore a failure here. Every call that uses the cache sends its own `check_cache` request, and
+        // reports the error then.
         let _ = self.upstream.context.client.clone().with_deadline(DECISION_TIME).check_cache(request).await;
     }
 
@@ -160,13 +168,14 @@ impl Instances {
         self.is_latest_version(&failure.tenant).then_some(failure.message)
     }
 
-    /// Whether this copy of a tenant is its latest version. Connecting or removing a tenant creates a new version.
+    /// Whether this copy of a tenant is its latest version. Connecting or removing a tenant creates a new
+    /// version.
     fn is_latest_version(&self, tenant: &Tenant) -> bool {
         self.upstream.tenant(&tenant.name).version == tenant.version
     }
 
-    /// Drops idle instances, and rebuilds the list of failing tenants. Also retries their OAuth refreshes, so that they can
-    /// recover without a new call.
+    /// Drops idle instances, and rebuilds the list of failing tenants. Also retries their OAuth refreshes, so
+    /// that they can recover without a new call.
     pub(crate) fn sweep(&self) {
         let without_access_token = self.drop_idle_and_find_failing();
         self.rebuild_failing(without_access_token);
@@ -193,7 +202,8 @@ impl Instances {
         without_access_token
     }
 
-    /// Checks each failing tenant again, and lists those that still fail. This reads files, so it runs without the table's lock.
+    /// Checks each failing tenant again, and lists those that still fail. This reads files, so it runs
+    /// without the table's lock.
     fn rebuild_failing(&self, without_access_token: Vec<TenantWithoutToken>) {
         let config = &self.upstream.config;
         let mut failures = self.refused.sweep();
@@ -202,7 +212,8 @@ impl Instances {
             if !self.is_latest_version(&tenant) || lacks_secrets(config, &tenant) {
                 continue;
             }
-            // This reads the secrets again and starts a refresh if one is due. A changed secret clears the problem.
+            // This reads the secrets again and starts a refresh if one is due. A changed secret clears the
+            // problem.
             credentials.maintain();
             if let Some(Refusal { cause, message, .. }) = credentials.problem() {
                 let instance = instance_of(&config.resource, &tenant.name);
@@ -212,7 +223,8 @@ impl Instances {
         *self.failing.lock() = failures;
     }
 
-    /// Returns the table's entry for `name`, and creates it if needed. If the table is full, first evicts all unused instances.
+    /// Returns the table's entry for `name`, and creates it if needed. If the table is full, first evicts all
+    /// unused instances.
     fn entry(&self, name: String) -> TableEntry {
         let mut by_name = self.by_name.lock();
         if by_name.len() >= INSTANCES_MAX && !by_name.contains_key(&name) {
@@ -246,7 +258,8 @@ mod tests {
         state::{context::Context, upstreams::Upstreams},
     };
 
-    /// The instances of the template `crm/*`. The test sends no requests, so neither the cluster nor the vendor has to exist.
+    /// The instances of the template `crm/*`. The test sends no requests, so neither the cluster nor the
+    /// vendor has to exist.
     fn template() -> Arc<Instances> {
         let settings = Settings {
             name: String::new(),

@@ -2,8 +2,8 @@
 
 use tollgate_client::Priority;
 
-/// The *labels* of a permit request: its operation, consumer, subject, key, priority and cost. Calls with equal labels get their
-/// permits in the order of their arrival.
+/// The *labels* of a permit request: its operation, consumer, subject, key, priority and cost. Calls with
+/// equal labels get their permits in the order of their arrival.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Labels {
     pub operation: String,

@@ -1,5 +1,5 @@
-//! The state that outlives a call. The [`context`] belongs to the whole proxy, an [`upstream`] to one resource or template, and an
-//! [`instance`] to one tenant or LLM model. The other modules are their parts.
+//! The state that outlives a call. The [`context`] belongs to the whole proxy, an [`upstream`] to one
+//! resource or template, and an [`instance`] to one tenant or LLM model. The other modules are their parts.
 
 pub mod access;
 pub mod cache;

@@ -18,8 +18,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const CACHED_MAX: NonZeroUsize = NonZeroUsize::new(10_000).expect("it is not 0");
 
-/// The result of a token check. Concurrent calls with the same token share one request to the cluster, even if that request
-/// fails.
+/// The result of a token check. Concurrent calls with the same token share one request to the cluster, even
+/// if that request fails.
 type Check = Arc<OnceCell<Result<Arc<CheckTokenResponse>, Error>>>;
 
 /// The cluster's recent answers about tokens.
@@ -34,7 +34,8 @@ impl TokenChecks {
         TokenChecks { client, checks: Mutex::new(LruCache::sparse(CACHED_MAX)) }
     }
 
-    /// Checks a token, using the cache if possible. Retries until `deadline` while the cluster is unavailable.
+    /// Checks a token, using the cache if possible. Retries until `deadline` while the cluster is
+    /// unavailable.
     pub async fn check(
         &self,
         secret: &str,

@@ -1,5 +1,5 @@
-//! An upstream: one resource or template, its vendor, and the state that all calls to it share. [`Instance`](super::instance) has
-//! the state that tenants must not share.
+//! An upstream: one resource or template, its vendor, and the state that all calls to it share.
+//! [`Instance`](super::instance) has the state that tenants must not share.
 
 use std::{
     collections::HashSet,
@@ -33,13 +33,15 @@ use crate::{
 
 /// One configured vendor API that the proxy forwards calls to.
 ///
-/// A configuration reload creates a new `Upstream`. Running calls keep the old value, and both share their queue and statistics.
+/// A configuration reload creates a new `Upstream`. Running calls keep the old value, and both share their
+/// queue and statistics.
 pub struct Upstream {
     pub context: Arc<Context>,
     pub config: UpstreamConfig,
     /// The path prefix of the upstream, such as `/hubspot/acme`. Empty if the upstream is served at the root.
     pub prefix: String,
-    /// Whether the tenant, the LLM model, or both choose the instance of a template, such as `hubspot/4711` for `hubspot/*`.
+    /// Whether the tenant, the LLM model, or both choose the instance of a template, such as `hubspot/4711`
+    /// for `hubspot/*`.
     pub selector: Selector,
     /// The vendor's base URL, which may contain a placeholder for the tenant.
     pub origin: OriginPattern,
@@ -49,7 +51,8 @@ pub struct Upstream {
     pub credentials: Option<Arc<Credentials>>,
     /// Verifies the vendor's webhooks. `None` if there is no secret, or if each tenant has its own.
     pub webhook_secret: Option<Secret>,
-    /// The TLS settings for tenants' connections, or why they could not be loaded. `None` if the upstream has no tenants.
+    /// The TLS settings for tenants' connections, or why they could not be loaded. `None` if the upstream has
+    /// no tenants.
     tenants_tls: Option<Result<Arc<ClientConfig>, String>>,
     /// The definition of the upstream's resource, which may be a template.
     pub definition: Arc<LiveDefinition>,
@@ -65,7 +68,8 @@ pub struct Upstream {
     /// The upstream's metrics.
     pub counts: Arc<Counts>,
     pub last_failure: Arc<LastFailure>,
-    /// The endpoints whose calls count nothing on a limit. They are remembered so that each causes only one warning.
+    /// The endpoints whose calls count nothing on a limit. They are remembered so that each causes only one
+    /// warning.
     pub uncounted: Arc<Mutex<HashSet<String>>>,
     pub(crate) ignored_headers: IgnoredHeaders,
     subject_warning: Once,
@@ -73,8 +77,8 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// `previous` is the upstream of the same resource and path before a reload. `load_tls` loads the TLS settings for a file of
-    /// certificate authorities.
+    /// `previous` is the upstream of the same resource and path before a reload. `load_tls` loads the TLS
+    /// settings for a file of certificate authorities.
     pub fn new(
         context: Arc<Context>,
         config: UpstreamConfig,
@@ -94,8 +98,8 @@ impl Upstream {
 
         let origin = choose_origin(&config, preset)?;
         let selector = choose_selector(&config, &origin, preset)?;
-        // Build a pool with a made-up tenant name, so that invalid connection settings fail at startup. It is kept only if
-        // the origin is fixed, in which case the name has no effect.
+        // Build a pool with a made-up tenant name, so that invalid connection settings fail at startup. It is
+        // kept only if the origin is fixed, in which case the name has no effect.
         let pool = Pool::new(&origin.of("example")?, &config, load_tls)?;
 
         let are_credentials_shared = !config.credentials.iter().any(CredentialConfig::varies_by_tenant);
@@ -148,7 +152,8 @@ impl Upstream {
         self.context.tenants.get(self.resource(), name)
     }
 
-    /// The tenant that an instance belongs to, if the upstream has tenants. For `hubspot/4711` of `hubspot/*`, that is `4711`.
+    /// The tenant that an instance belongs to, if the upstream has tenants. For `hubspot/4711` of
+    /// `hubspot/*`, that is `4711`.
     pub fn tenant_of<'n>(&self, instance: &'n str) -> Option<&'n str> {
         if !self.selector.by_tenant {
             return None;
@@ -169,25 +174,28 @@ impl Upstream {
         Pool::new(origin, &self.config, &mut |_file: Option<&_>| self.loaded_tls())
     }
 
-    /// The TLS settings from the upstream's file of certificate authorities, which `new` has loaded for all tenants.
+    /// The TLS settings from the upstream's file of certificate authorities, which `new` has loaded for all
+    /// tenants.
     fn loaded_tls(&self) -> Result<Arc<ClientConfig>, String> {
         self.tenants_tls.clone().ok_or("the upstream has no tenants")?
     }
 
-    /// Whether the tenant certainly has no credential. Nothing is certain until the tenants have been read from the store.
+    /// Whether the tenant certainly has no credential. Nothing is certain until the tenants have been read
+    /// from the store.
     pub fn lacks_credential(&self, tenant: &str) -> bool {
         !self.context.tenants.is_incomplete() && lacks_secrets(&self.config, &self.tenant(tenant))
     }
 
-    /// The upstream's preset. Its name comes from the configuration, else from the resource's definition, else from the first
-    /// segment of the resource's name.
+    /// The upstream's preset. Its name comes from the configuration, else from the resource's definition,
+    /// else from the first segment of the resource's name.
     pub fn preset(&self, definition: &Definition) -> Option<Arc<Preset>> {
         let name = self.config.preset.as_deref().or(definition.vendor()).unwrap_or(self.config.preset_name());
         self.context.presets.shared(name).cloned()
     }
 
-    /// Fails if the proxy has assumed that tenants select the instance, but the resource's preset has limits per model. That
-    /// preset is unknown at startup. Without this check, the `v1` in an LLM vendor's paths would be taken for a tenant's name.
+    /// Fails if the proxy has assumed that tenants select the instance, but the resource's preset has limits
+    /// per model. That preset is unknown at startup. Without this check, the `v1` in an LLM vendor's paths
+    /// would be taken for a tenant's name.
     pub fn check_selector(&self, definition: &Definition) -> Result<(), Refusal> {
         let is_guessed = self.selector.by_tenant && !self.selector.by_model && self.config.selector.is_none();
         if is_guessed
@@ -203,13 +211,15 @@ impl Upstream {
         Ok(())
     }
 
-    /// Applies `find` to the preset's routes and to the upstream's routes, and merges both matches. The upstream's settings win.
+    /// Applies `find` to the preset's routes and to the upstream's routes, and merges both matches. The
+    /// upstream's settings win.
     pub fn route(&self, definition: &Definition, find: impl Fn(&Routes) -> Match) -> Match {
         let from_preset = self.preset(definition).map(|preset| find(&preset.routes));
         find(&self.config.routes).with_defaults_from(from_preset.unwrap_or_default())
     }
 
-    /// How the preset `name` reports LLM tokens. A user's preset that replaces a built-in one need not repeat its `[usage]`.
+    /// How the preset `name` reports LLM tokens. A user's preset that replaces a built-in one need not repeat
+    /// its `[usage]`.
     pub fn usage_form(&self, name: &str) -> Option<Arc<UsageForm>> {
         let built_in = || Presets::embedded().select(name).ok()?.0.usage.clone();
         self.context.presets.get(name).and_then(|preset| preset.usage.clone()).or_else(built_in)
@@ -226,8 +236,8 @@ impl Upstream {
         });
     }
 
-    /// Reads the secrets and the definition again, refreshes access tokens, and closes idle connections. Returns whether it could
-    /// read the definition.
+    /// Reads the secrets and the definition again, refreshes access tokens, and closes idle connections.
+    /// Returns whether it could read the definition.
     pub async fn refresh(&self) -> bool {
         if let Some(credentials) = &self.credentials {
             credentials.maintain();
@@ -251,7 +261,8 @@ impl Upstream {
         read.is_ok()
     }
 
-    /// Warns once of the routes and limits that can have no effect. `all` has every upstream of the configuration.
+    /// Warns once of the routes and limits that can have no effect. `all` has every upstream of the
+    /// configuration.
     pub(crate) fn warn_of_ineffective_settings<'a>(&self, all: impl Iterator<Item = &'a Arc<Upstream>>) {
         // Wait for a current definition, which has the limits and may name the preset.
         if self.definition.problem().is_none()
@@ -300,8 +311,8 @@ impl Upstream {
     }
 }
 
-/// The configured origin, or else the preset's. A preset's origin with a tenant placeholder suits only a template, because an
-/// ordinary resource has no tenant to fill in.
+/// The configured origin, or else the preset's. A preset's origin with a tenant placeholder suits only a
+/// template, because an ordinary resource has no tenant to fill in.
 fn choose_origin(config: &UpstreamConfig, preset: Option<&Preset>) -> Result<OriginPattern, String> {
     let from_preset = || preset?.origin.clone().filter(|origin| config.is_template() || !origin.has_tenant());
     config.origin.clone().or_else(from_preset).ok_or_else(|| {
@@ -309,8 +320,9 @@ fn choose_origin(config: &UpstreamConfig, preset: Option<&Preset>) -> Result<Ori
     })
 }
 
-/// Decides how a call selects an instance of a template. The default is by model if the vendor has limits per model, and
-/// otherwise by tenant. An origin or a secret with a tenant placeholder always requires the tenant.
+/// Decides how a call selects an instance of a template. The default is by model if the vendor has limits per
+/// model, and otherwise by tenant. An origin or a secret with a tenant placeholder always requires the
+/// tenant.
 fn choose_selector(
     config: &UpstreamConfig,
     origin: &OriginPattern,
@@ -330,8 +342,8 @@ fn choose_selector(
             )
         });
     }
-    // Forbid a shared credential if each tenant has its own host. Anyone could open an account at the vendor, and have the proxy
-    // send the credential to that account's host.
+    // Forbid a shared credential if each tenant has its own host. Anyone could open an account at the vendor,
+    // and have the proxy send the credential to that account's host.
     if origin.has_tenant() && !config.credentials.iter().all(CredentialConfig::needs_secret_from_tenant) {
         return Err(format!(
             "credential: must have {TENANT} in its file, because each tenant has its own host"

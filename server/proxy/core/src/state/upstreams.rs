@@ -1,4 +1,5 @@
-//! The upstreams of one version of the configuration, and the ways in which a request names one: by path, host name or port.
+//! The upstreams of one version of the configuration, and the ways in which a request names one: by path,
+//! host name or port.
 
 use std::{
     collections::BTreeMap,
@@ -43,8 +44,9 @@ pub struct Upstreams {
 }
 
 impl Upstreams {
-    /// Validates `configs` and builds their upstreams. An upstream with the same path and resource in `previous` passes on its
-    /// state. `load_tls` loads the TLS settings for a file of certificate authorities.
+    /// Validates `configs` and builds their upstreams. An upstream with the same path and resource in
+    /// `previous` passes on its state. `load_tls` loads the TLS settings for a file of certificate
+    /// authorities.
     pub(crate) fn new(
         context: &Arc<Context>,
         configs: Vec<UpstreamConfig>,
@@ -110,8 +112,8 @@ impl Upstreams {
         self.by_prefix.values()
     }
 
-    /// Lists each upstream's resource, its vendor origin, and the URLs at which callers reach it. `main` is the proxy's main
-    /// address.
+    /// Lists each upstream's resource, its vendor origin, and the URLs at which callers reach it. `main` is
+    /// the proxy's main address.
     pub fn base_urls(
         &self,
         scheme: &str,
@@ -168,7 +170,8 @@ impl Upstreams {
         Ok(host.and_then(|name| self.with_host(name)))
     }
 
-    /// Finds the upstream whose path prefix is the longest match for `path`. The error suggests some, unless `hides_upstreams`.
+    /// Finds the upstream whose path prefix is the longest match for `path`. The error suggests some, unless
+    /// `hides_upstreams`.
     pub fn at_path(&self, path: &str, hides_upstreams: bool) -> Result<&Arc<Instances>, Refusal> {
         // For `/a/b`, the prefixes are the empty string, `/a` and `/a/b`. So the last match is the longest.
         let ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);

@@ -28,7 +28,8 @@ pub struct NamedTenant {
 }
 
 impl NamedTenant {
-    /// Finds the upstreams whose template matches `instance`. Fails if there is none, or if the tenant's name is not valid.
+    /// Finds the upstreams whose template matches `instance`. Fails if there is none, or if the tenant's name
+    /// is not valid.
     pub fn find(upstreams: &Upstreams, instance: &str) -> Result<NamedTenant, Refusal> {
         // A name without a slash matches no template.
         let (prefix, tenant) = instance.rsplit_once('/').unwrap_or_default();
@@ -60,8 +61,8 @@ impl NamedTenant {
             && self.upstreams.iter().all(|upstream| lacks_secrets(&upstream.config, &tenant))
     }
 
-    /// Whether the store has lost the tenant's last change, as after a restore from a backup. That change may have been a
-    /// removal.
+    /// Whether the store has lost the tenant's last change, as after a restore from a backup. That change may
+    /// have been a removal.
     pub fn is_lost(&self) -> bool {
         self.current().secrets.is_lost
     }
@@ -71,7 +72,8 @@ impl NamedTenant {
         self.upstreams[0].tenant(tenant_name_in(&self.instance))
     }
 
-    /// Whether the upstream at the path `prefix` serves `resource` for this tenant. An empty prefix stands for any upstream.
+    /// Whether the upstream at the path `prefix` serves `resource` for this tenant. An empty prefix stands
+    /// for any upstream.
     pub fn has(&self, prefix: &str, resource: &str) -> bool {
         self.upstreams.iter().any(|upstream| {
             let is_at_prefix = prefix.is_empty() || upstream.prefix == prefix;
@@ -84,7 +86,8 @@ impl NamedTenant {
         self.upstreams.iter().any(|upstream| upstream.selector.by_model)
     }
 
-    /// Validates the secrets in a request to connect the tenant, and trims them. An error names a field, but never a secret.
+    /// Validates the secrets in a request to connect the tenant, and trims them. An error names a field, but
+    /// never a secret.
     pub fn secrets(&self, mut by_field: BTreeMap<String, String>) -> Result<TenantSecrets, Refusal> {
         self.check_field_names(&by_field)?;
 
@@ -115,7 +118,8 @@ impl NamedTenant {
             )));
         }
         if let Some(field) = by_field.keys().find(|field| !expected_fields.contains(field)) {
-            // Quote the field only if it looks like a name, because the user may have pasted a secret in its place.
+            // Quote the field only if it looks like a name, because the user may have pasted a secret in its
+            // place.
             let is_name = field.len() <= 20
                 && field.bytes().all(|byte| byte.is_ascii_alphabetic() || b"_.".contains(&byte));
             return Err(invalid(format!("{}: is not known", if is_name { field } else { "a field" })));
@@ -145,8 +149,9 @@ impl NamedTenant {
         fields
     }
 
-    /// Builds the value that replaces the tenant's secrets when it is removed. The value identifies the tenant's current
-    /// credential files by their hashes, so that the proxy ignores these files even if they stay on disk.
+    /// Builds the value that replaces the tenant's secrets when it is removed. The value identifies the
+    /// tenant's current credential files by their hashes, so that the proxy ignores these files even if they
+    /// stay on disk.
     pub fn removal(&self) -> TenantSecrets {
         let hashes = self
             .upstreams
@@ -154,7 +159,8 @@ impl NamedTenant {
             .flat_map(|upstream| hashes_of_files(&upstream.config, tenant_name_in(&self.instance)));
         let mut ignored_hashes: Vec<_> = hashes.flatten().collect();
 
-        // If no file could be hashed, store the current time instead. The proxy then ignores all files that are older.
+        // If no file could be hashed, store the current time instead. The proxy then ignores all files that
+        // are older.
         let files_after = ignored_hashes.is_empty().then(wall_time);
         // Keep ignoring the files from earlier removals too, whose hashes are in `former`.
         ignored_hashes.extend(self.current().secrets.former.clone());
@@ -163,7 +169,8 @@ impl NamedTenant {
         TenantSecrets { former: ignored_hashes, files_after, ..TenantSecrets::default() }
     }
 
-    /// Tests the tenant's credentials by getting their OAuth access tokens. Skips upstreams whose calls all share one credential.
+    /// Tests the tenant's credentials by getting their OAuth access tokens. Skips upstreams whose calls all
+    /// share one credential.
     pub async fn test_credentials(&self) -> Result<(), String> {
         let deadline = Instant::now() + TEST_WITHIN;
         for upstream in &self.upstreams {
@@ -181,11 +188,11 @@ impl NamedTenant {
     }
 }
 
-/// Updates the proxy's in-memory copy of a tenant. `version` numbers this change, and `removed_at` is the version of the tenant's
-/// last removal, or 0 if it was never removed.
+/// Updates the proxy's in-memory copy of a tenant. `version` numbers this change, and `removed_at` is the
+/// version of the tenant's last removal, or 0 if it was never removed.
 ///
-/// Calls that begin afterwards use the new secrets. After a removal, the waiting calls are not sent, and the cached responses are
-/// erased.
+/// Calls that begin afterwards use the new secrets. After a removal, the waiting calls are not sent, and the
+/// cached responses are erased.
 pub async fn apply_change(
     context: &Context,
     instance: String,

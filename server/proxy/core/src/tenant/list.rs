@@ -1,9 +1,10 @@
 //! Builds the rows of `tollgate tenant list`.
 //!
-//! The list has the tenants with secrets, the tenants whose last change the store has lost, and the tenants whose secrets are
-//! gone although their OAuth grant is still stored.
+//! The list has the tenants with secrets, the tenants whose last change the store has lost, and the tenants
+//! whose secrets are gone although their OAuth grant is still stored.
 //!
-//! In a [`TenantSnapshot`], `found` has the tenants with secrets, and `records` has the stored state of each grant.
+//! In a [`TenantSnapshot`], `found` has the tenants with secrets, and `records` has the stored state of each
+//! grant.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub struct TenantStatus {
     pub refreshed_at: Option<u64>,
 }
 
-/// The states of all tenants and grants, or `only` of one instance, sorted by name. The error is a message for the operator.
+/// The states of all tenants and grants, or `only` of one instance, sorted by name. The error is a message
+/// for the operator.
 pub async fn list_tenants(
     context: &Context,
     upstreams: &Upstreams,
@@ -57,7 +59,8 @@ fn tenants_with_secrets(snapshot: &TenantSnapshot) -> BTreeMap<String, TenantSta
     let mut by_name = BTreeMap::<String, TenantStatus>::new();
     for found in &snapshot.found {
         let mut status = stored_status(snapshot, found);
-        // Prefer a failure that this proxy has in memory, of the tenant or of the shared credential, to the stored state.
+        // Prefer a failure that this proxy has in memory, of the tenant or of the shared credential, to the
+        // stored state.
         let shared_problem = || Some(found.instances.upstream.credentials.as_ref()?.problem()?.message);
         if let Some(problem) = found.instances.failure_of(&status.name).or_else(shared_problem) {
             status.state = TenantState::Failing;
@@ -142,7 +145,8 @@ fn is_requested(name: &str, only: Option<&str>) -> bool {
 }
 
 impl TenantStatus {
-    /// The status of a tenant whose secrets are gone, although the proxy still has its grant or its deferred calls.
+    /// The status of a tenant whose secrets are gone, although the proxy still has its grant or its deferred
+    /// calls.
     pub fn missing(name: String) -> TenantStatus {
         let problem = format!(
             "its secrets are gone; bring its file back, connect it, or run `tollgate tenant remove {name}`"

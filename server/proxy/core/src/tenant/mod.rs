@@ -1,7 +1,7 @@
 //! Manages tenants.
 //!
-//! [`change`] connects and removes tenants, [`snapshot`] finds the state of their credentials, and [`upkeep`] refreshes the OAuth
-//! tokens of idle tenants so that they do not expire.
+//! [`change`] connects and removes tenants, [`snapshot`] finds the state of their credentials, and [`upkeep`]
+//! refreshes the OAuth tokens of idle tenants so that they do not expire.
 
 mod change;
 mod list;

@@ -1,8 +1,9 @@
-//! Reads a proxy's tenants and the state of their credentials, for `tollgate tenant list` and for background refreshes.
+//! Reads a proxy's tenants and the state of their credentials, for `tollgate tenant list` and for background
+//! refreshes.
 //!
-//! For the template `hubspot/*`, the snapshot finds the tenant `4711` by its secrets, in files or in the store. The
-//! refresh token among those secrets identifies an OAuth grant, whose stored record has the current tokens and the last error.
-//! A record can outlive the tenant's secrets.
+//! For the template `hubspot/*`, the snapshot finds the tenant `4711` by its secrets, in files or in the
+//! store. The refresh token among those secrets identifies an OAuth grant, whose stored record has the
+//! current tokens and the last error. A record can outlive the tenant's secrets.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -64,7 +65,8 @@ impl FoundTenant {
         instance_of(self.instances.upstream.resource(), &self.tenant.name)
     }
 
-    /// The ids of the tenant's grants. Empty if its secrets cannot be read, which [`TenantSnapshot::failure`] reports.
+    /// The ids of the tenant's grants. Empty if its secrets cannot be read, which [`TenantSnapshot::failure`]
+    /// reports.
     pub fn grant_ids(&self) -> impl Iterator<Item = GrantId> {
         self.grants.iter().flatten().map(ConfiguredGrant::id)
     }
@@ -73,7 +75,8 @@ impl FoundTenant {
 impl TenantSnapshot {
     /// Reads all tenants and their grants, or only the tenant that `only` names.
     ///
-    /// This can also write: if the store is shared, grants of this proxy's upstreams that are still in files are moved into it.
+    /// This can also write: if the store is shared, grants of this proxy's upstreams that are still in files
+    /// are moved into it.
     pub async fn take(
         context: &Context,
         upstreams: &Upstreams,
@@ -123,7 +126,8 @@ impl TenantSnapshot {
         self.records.values().filter(|record| !self.first_tenant_by_grant.contains_key(&record.id))
     }
 
-    /// The first problem with the tenant's credentials: unreadable secrets, an unreadable grant file, or a failed refresh.
+    /// The first problem with the tenant's credentials: unreadable secrets, an unreadable grant file, or a
+    /// failed refresh.
     pub fn failure(&self, found: &FoundTenant) -> Option<TenantFailure> {
         let tenant = found.tenant.clone();
         let grants = match &found.grants {

@@ -3,8 +3,9 @@
 //! Each round refreshes idle grants, retries failed refreshes, and erases the
 //! grants of removed tenants.
 //!
-//! A round works on a `TenantSnapshot`: the saved records, and the tenants that were `found` by their secrets. A tenant's
-//! `grants` are an error if they cannot be read, and are then neither registered nor refreshed.
+//! A round works on a `TenantSnapshot`: the saved records, and the tenants that were `found` by their
+//! secrets. A tenant's `grants` are an error if they cannot be read, and are then neither registered nor
+//! refreshed.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -28,7 +29,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time until the next round if the tenants or the grants could not be read.
 const INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// The interval grows to this multiple of the time that reading the tenants took, which bounds the load of many tenants.
+/// The interval grows to this multiple of the time that reading the tenants took, which bounds the load of
+/// many tenants.
 const INTERVAL_PER_SNAPSHOT_TIME: u32 = 20;
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
@@ -43,7 +45,8 @@ const REFRESH_WITHIN: Duration = Duration::from_secs(10);
 /// Runs one round of maintenance, and returns how long the caller should sleep before the next round.
 pub async fn maintain_grants_once(context: &Context, upstreams: &Upstreams) -> Duration {
     let began = Instant::now();
-    // Retry soon if the tenants have not been read from the store yet. A removed tenant's leftover file would still look valid.
+    // Retry soon if the tenants have not been read from the store yet. A removed tenant's leftover file would
+    // still look valid.
     if context.tenants.is_incomplete() {
         return INTERVAL_AFTER_FAILURE;
     }
@@ -92,17 +95,19 @@ fn time_until_next_round(snapshot: &TenantSnapshot, snapshot_time: Duration) -> 
     interval.max(snapshot_time * INTERVAL_PER_SNAPSHOT_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 
-/// Remembers a grant's record that a proxy has saved in the store, so that calls can use it while the store is down.
+/// Remembers a grant's record that a proxy has saved in the store, so that calls can use it while the store
+/// is down.
 pub fn cache_saved_grant(context: &Context, record: &[u8]) {
     context.grants.cache_saved_record(record);
 }
 
-/// The grants of a tenant that is about to be removed. Their records may name another owner, as after a template was renamed.
+/// The grants of a tenant that is about to be removed. Their records may name another owner, as after a
+/// template was renamed.
 pub struct FormerGrants(Vec<GrantId>);
 
 impl FormerGrants {
-    /// Collects the tenant's grants. Call this before the removal, while its secrets are still known. Errors are for the
-    /// operator.
+    /// Collects the tenant's grants. Call this before the removal, while its secrets are still known. Errors
+    /// are for the operator.
     pub async fn of(
         context: &Context,
         upstreams: &Upstreams,
@@ -112,7 +117,8 @@ impl FormerGrants {
         Ok(FormerGrants(snapshot.first_tenant_by_grant.into_keys().collect()))
     }
 
-    /// Erases the collected grants and all other grants of removed tenants. A grant that another tenant uses is kept.
+    /// Erases the collected grants and all other grants of removed tenants. A grant that another tenant uses
+    /// is kept.
     pub async fn erase(self, context: &Context, upstreams: &Upstreams) -> Result<(), String> {
         let snapshot = TenantSnapshot::take(context, upstreams, None).await?;
         for record in snapshot.unused_records() {
@@ -124,7 +130,8 @@ impl FormerGrants {
     }
 }
 
-/// Makes sure that each grant in use has a record with a valid owner, and erases the unused grants of removed tenants.
+/// Makes sure that each grant in use has a record with a valid owner, and erases the unused grants of removed
+/// tenants.
 async fn register_and_erase_grants(context: &Context, upstreams: &Upstreams, snapshot: &TenantSnapshot) {
     let current_owners: HashSet<_> = snapshot.found.iter().map(FoundTenant::owner).collect();
     let mut problems = Vec::new();
@@ -137,8 +144,8 @@ async fn register_and_erase_grants(context: &Context, upstreams: &Upstreams, sna
             });
             let is_first_tenant_of_grant = snapshot.first_tenant_by_grant[&id] == index;
             let is_unreported = record.is_some_and(|record| context.grants.is_unreported(record));
-            // Register each grant once, if it lacks a valid owner or the cluster has yet to learn its version. The cluster
-            // tracks versions in order to refuse a refresh with an outdated token.
+            // Register each grant once, if it lacks a valid owner or the cluster has yet to learn its
+            // version. The cluster tracks versions in order to refuse a refresh with an outdated token.
             if is_first_tenant_of_grant && (valid_owner.is_none() || is_unreported) {
                 let owner = valid_owner.cloned().unwrap_or_else(|| found.owner());
                 problems.extend(context.grants.register(&grant.first_refresh_token, &owner).await.err());
@@ -169,7 +176,8 @@ async fn refresh_if_due(found: &FoundTenant, snapshot: &TenantSnapshot) {
     let mut grants = found.grants.iter().flatten();
     let has_due_grant = grants
         .any(|grant| snapshot.records.get(&grant.id()).is_some_and(|record| is_due(record, &grant.config)));
-    // Skip an upstream whose calls share one grant (`credentials` is set). That grant stays loaded and refreshes itself.
+    // Skip an upstream whose calls share one grant (`credentials` is set). That grant stays loaded and
+    // refreshes itself.
     let upstream = &found.instances.upstream;
     if has_due_grant
         && upstream.credentials.is_none()
@@ -179,7 +187,8 @@ async fn refresh_if_due(found: &FoundTenant, snapshot: &TenantSnapshot) {
     }
 }
 
-/// Whether to refresh a grant now: to retry a failed refresh, or because its refresh token has been unused for too long.
+/// Whether to refresh a grant now: to retry a failed refresh, or because its refresh token has been unused
+/// for too long.
 fn is_due(record: &Record, config: &OAuthConfig) -> bool {
     let since_last_try = Duration::from_secs(clock::unix_seconds().saturating_sub(record.tried_at));
     match (&record.failure, &record.access) {

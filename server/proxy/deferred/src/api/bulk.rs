@@ -92,9 +92,9 @@ impl Operation {
 
     /// Applies the operation to all calls that `filter` selects, one page at a time.
     ///
-    /// A retry starts with the oldest call, to keep the order of the calls. It skips calls that the vendor has partly performed,
-    /// because it would repeat that part. Cancelling starts with the newest call, so that it does not race with the sending of
-    /// calls.
+    /// A retry starts with the oldest call, to keep the order of the calls. It skips calls that the vendor
+    /// has partly performed, because it would repeat that part. Cancelling starts with the newest call, so
+    /// that it does not race with the sending of calls.
     async fn apply_to_all(
         self,
         deferred: &Deferred,
@@ -158,8 +158,8 @@ pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Chang
 
     let selects_all_queues = query.queues == Selector::default();
     if command == Some(Command::ResumeQueues) {
-        // Also resume the OAuth refreshes that a restore of the store has suspended. This affects the whole store, so it needs an
-        // administrator's request without a filter.
+        // Also resume the OAuth refreshes that a restore of the store has suspended. This affects the whole
+        // store, so it needs an administrator's request without a filter.
         if selects_all_queues && viewer.authorise(context, Action::ResumeRefreshes).await.is_ok() {
             let were_suspended = refreshes::resume(deferred, viewer).await?;
             changed.resumed_refreshes = were_suspended && has_refresh_tokens(upstreams);
@@ -188,7 +188,8 @@ async fn pause_queues(deferred: &Deferred, viewer: &Viewer, query: &Query) -> Re
     deferred.store.pause(queues).await.map_err(store_error)
 }
 
-/// Resumes the selected queues that the viewer may change. Fails if an administrator's pause keeps all of them stopped.
+/// Resumes the selected queues that the viewer may change. Fails if an administrator's pause keeps all of
+/// them stopped.
 async fn resume_queues(
     Api { deferred, context, viewer, .. }: &Api<'_>,
     query: &Query,
@@ -225,13 +226,14 @@ async fn matches_any_queue(
     Ok(queues.iter().any(|queue| is_selected(&queue.labels)))
 }
 
-/// Returns the viewer's Tollgate token for the queue's calls to use, if the queue is paused because their own token was rejected.
+/// Returns the viewer's Tollgate token for the queue's calls to use, if the queue is paused because their own
+/// token was rejected.
 fn replacement_token(viewer: &Viewer, queue: &CallQueue) -> Option<String> {
     if queue.problem == Reason::Unauthenticated.code() { viewer.token_for(&queue.labels) } else { None }
 }
 
-/// Pauses, resumes or cancels imports for users of the dashboard. The requests arrive in the cluster's response to the proxy's
-/// status report. The cluster has checked that their senders administer the resource.
+/// Pauses, resumes or cancels imports for users of the dashboard. The requests arrive in the cluster's
+/// response to the proxy's status report. The cluster has checked that their senders administer the resource.
 pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec<ChangeImportRequest>) {
     for request in requests {
         let action = request.action();
@@ -274,7 +276,8 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
     }
 }
 
-/// Retries dead letters for a user of the dashboard. The cluster has checked that this user administers the resource.
+/// Retries dead letters for a user of the dashboard. The cluster has checked that this user administers the
+/// resource.
 pub async fn retry_for_dashboard(
     deferred: Arc<Deferred>,
     RetryDeadLettersRequest { resource, id }: RetryDeadLettersRequest,

@@ -1,4 +1,5 @@
-//! `POST /_calls`: defers many calls in one request, which is called a *hand-over*. A dry run only reports what would happen.
+//! `POST /_calls`: defers many calls in one request, which is called a *hand-over*. A dry run only reports
+//! what would happen.
 //!
 //! Each call goes through the same checks (*admission*) as a call that arrives alone.
 
@@ -26,7 +27,8 @@ use crate::{
     usage,
 };
 
-/// The maximum number of calls in one transaction. It is small, because calls that are about to be sent must wait for the commit.
+/// The maximum number of calls in one transaction. It is small, because calls that are about to be sent must
+/// wait for the commit.
 const CALLS_PER_TRANSACTION: usize = 200;
 
 /// The most bytes in the headers of one call.
@@ -43,7 +45,8 @@ struct PreparedCall {
 }
 
 impl Api<'_> {
-    /// Admits all listed calls, and then stores them. A dry run looks them up instead, and adds a plan based on the first call.
+    /// Admits all listed calls, and then stores them. A dry run looks them up instead, and adds a plan based
+    /// on the first call.
     pub(super) async fn hand_over(&self, mut request: HandOver) -> Result<HandedOver, Refusal> {
         if request.calls.len() > LISTED_MAX {
             return Err(Refusal::invalid(format!("calls: must be at most {LISTED_MAX}")));
@@ -52,8 +55,8 @@ impl Api<'_> {
         let mut calls = Vec::new();
         let mut kinds = Vec::new();
         for (index, listed) in std::mem::take(&mut request.calls).into_iter().enumerate() {
-            // Validate all calls before storing any. Otherwise a corrected call would be sent after the calls that should follow
-            // it.
+            // Validate all calls before storing any. Otherwise a corrected call would be sent after the calls
+            // that should follow it.
             let prepared = Box::pin(self.prepare(listed, &request.headers)).await;
             let prepared = prepared.map_err(|refusal| with_index(refusal, index))?;
             if request.dry_run && index == 0 {
@@ -70,11 +73,13 @@ impl Api<'_> {
 
     /// Admits one entry of the request's list, and converts it to the form in which it is stored.
     async fn prepare(&self, listed: Listed, shared_headers: &Headers) -> Result<PreparedCall, Refusal> {
-        // A call that replaces an earlier call takes over its idempotency key, and so does not count as a duplicate.
+        // A call that replaces an earlier call takes over its idempotency key, and so does not count as a
+        // duplicate.
         let replaced_id = listed.replaces.as_deref().map(str::parse).transpose();
         let takes_key_from =
             replaced_id.map_err(|problem| Refusal::invalid(format!("replaces: {problem}")))?;
-        // A call that overwrites data is not retried once a later write exists, because that would bring back old data.
+        // A call that overwrites data is not retried once a later write exists, because that would bring back
+        // old data.
         let overwrites = listed.overwrites;
 
         // Admit the call as if it had arrived alone at the proxy's main port.
@@ -94,7 +99,8 @@ impl Api<'_> {
         let kind = kind_of(&call);
         let definition = call.params.definition.clone();
         let stored_form = new_call(self.deferred, &mut call, deferral).await;
-        // End the call explicitly, even after an error. Dropping it would be counted as a caller that has disconnected.
+        // End the call explicitly, even after an error. Dropping it would be counted as a caller that has
+        // disconnected.
         call.end();
         Ok(PreparedCall {
             call: NewCall { takes_key_from, overwrites, ..stored_form? },
@@ -104,8 +110,8 @@ impl Api<'_> {
         })
     }
 
-    /// Describes a planned import, based on its first call. If the number of `requests` is given, estimates the time and quota
-    /// needed.
+    /// Describes a planned import, based on its first call. If the number of `requests` is given, estimates
+    /// the time and quota needed.
     async fn plan(
         &self,
         PreparedCall { call, definition, fields, .. }: &PreparedCall,
@@ -125,7 +131,8 @@ impl Api<'_> {
         }
     }
 
-    /// Stores the calls in order, in several transactions. Fails once the store is full, but the earlier calls stay stored.
+    /// Stores the calls in order, in several transactions. Fails once the store is full, but the earlier
+    /// calls stay stored.
     async fn store(&self, calls: Vec<NewCall>) -> Result<Vec<Answer>, Refusal> {
         let mut calls = calls.into_iter().peekable();
         let mut answers = Vec::new();

@@ -3,8 +3,8 @@
 //! Each call of an import has an idempotency key, so that a second run can skip the
 //! rows that were already sent. The store keeps these keys for longer than the calls.
 //!
-//! A queue's `consumer` label names its import, and `team` is the group of access tokens that submitted the calls. `self.viewer`
-//! holds the rights of the requester.
+//! A queue's `consumer` label names its import, and `team` is the group of access tokens that submitted the
+//! calls. `self.viewer` holds the rights of the requester.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,8 @@ struct Totals {
 }
 
 impl Api<'_> {
-    /// For each import and resource, counts the calls that the vendor has performed or may yet perform, and the expired keys.
+    /// For each import and resource, counts the calls that the vendor has performed or may yet perform, and
+    /// the expired keys.
     pub(super) async fn imports(&self, query: Query) -> Result<Imports, Refusal> {
         query.check_selects_queues()?;
         let store = &self.deferred.store;
@@ -41,7 +42,8 @@ impl Api<'_> {
         let queues = store.queues().await.map_err(store_error)?;
         let imports_with_erased_calls = store.imports().await.map_err(store_error)?;
 
-        // Add up the calls that are still stored, and then the erased calls, for which the store only keeps keys and counts.
+        // Add up the calls that are still stored, and then the erased calls, for which the store only keeps
+        // keys and counts.
         let mut imports = BTreeMap::<_, Totals>::new();
         for queue in &queues {
             if queue.labels.is_import() && is_selected(&queue.labels) {
@@ -52,7 +54,8 @@ impl Api<'_> {
         for import in &imports_with_erased_calls {
             if import.labels.is_import() && is_selected(&import.labels) {
                 let totals = imports.entry(import_key(&import.labels)).or_default();
-                // `kept` counts the erased calls whose keys remain, and `forgotten` those whose keys have expired too.
+                // `kept` counts the erased calls whose keys remain, and `forgotten` those whose keys have
+                // expired too.
                 totals.calls += import.kept;
                 totals.expired_keys += import.forgotten;
                 totals.erased_age_seconds = Some(age_seconds(import.active_at, store.now()));
@@ -67,12 +70,14 @@ impl Api<'_> {
                 consumer: consumer.clone(),
                 ..QueueLabels::default()
             };
-            // If the query names a call in `after`, also count the import's later writes, which may have overwritten its data.
+            // If the query names a call in `after`, also count the import's later writes, which may have
+            // overwritten its data.
             let mut later = None;
             if let Some(after) = query.after {
                 let writes = store.later_writes(labels.clone(), after).await.map_err(store_error)?;
-                // The store normally knows which vendor record a write is for, to keep the writes to a record in order.
-                // `unordered` counts the writes for which it does not know that, so they may have changed any record.
+                // The store normally knows which vendor record a write is for, to keep the writes to a record
+                // in order. `unordered` counts the writes for which it does not know that, so they may have
+                // changed any record.
                 later = Some(LaterCalls { calls: writes.all, unordered: writes.unordered });
             }
             let QueueLabels { team, resource, consumer, .. } = labels;
@@ -92,14 +97,14 @@ impl Api<'_> {
                 open.push(record.id);
             }
         }
-        // An operator can normally retry a cancelled call, which would send a resubmitted row twice. So first mark the calls as
-        // superseded, which forbids a retry.
+        // An operator can normally retry a cancelled call, which would send a resubmitted row twice. So first
+        // mark the calls as superseded, which forbids a retry.
         self.deferred.store.supersede(open.clone()).await.map_err(store_error)?;
         Operation::Cancel.apply(self.deferred, &self.viewer, open, &OPEN).await
     }
 
-    /// Returns the results in the order of `ids`, and stops early after `PAGE_BYTES`. A result is `null` if its call does not
-    /// exist or the requester may not read it.
+    /// Returns the results in the order of `ids`, and stops early after `PAGE_BYTES`. A result is `null` if
+    /// its call does not exist or the requester may not read it.
     pub(super) async fn results(&self, ids: Ids) -> Result<Results, Refusal> {
         let results = self.deferred.store.results(parse_ids(ids)?, PAGE_BYTES).await.map_err(store_error)?;
         let mut visible = Vec::new();

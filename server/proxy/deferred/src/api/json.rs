@@ -89,7 +89,8 @@ fn error(record: &Record) -> Option<Problem> {
         return Some(damaged());
     }
     let outcome = record.outcome.as_ref()?;
-    // An empty `reason` means that the vendor's response was stored whole, so derive the error code from that response.
+    // An empty `reason` means that the vendor's response was stored whole, so derive the error code from that
+    // response.
     let reason = match outcome.reason.as_str() {
         "" if record.state == State::Succeeded => return None,
         "" if outcome.records.is_some() => "RECORDS_REJECTED",
@@ -166,7 +167,8 @@ pub fn backlog(labels: &BacklogLabels, backlog: &Backlog) -> backlogs::Backlog {
     }
 }
 
-/// The answer for a submitted call whose idempotency key is already in use. It describes the earlier call with that key.
+/// The answer for a submitted call whose idempotency key is already in use. It describes the earlier call
+/// with that key.
 pub fn duplicate(ExistingCall { id, state, consumer, is_erased, difference, .. }: ExistingCall) -> Answer {
     let differs = difference.map(|difference| match difference {
         Difference::Request => imports::Difference::Request,

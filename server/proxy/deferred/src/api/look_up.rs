@@ -11,7 +11,8 @@ use super::{Api, json};
 use crate::{demand::Demand, pauses::pause, store_error};
 
 impl Api<'_> {
-    /// Describes each call, and the stored call that has the same idempotency key, if any. `kinds[i]` belongs to `calls[i]`.
+    /// Describes each call, and the stored call that has the same idempotency key, if any. `kinds[i]` belongs
+    /// to `calls[i]`.
     pub(super) async fn look_up(
         &self,
         calls: &[NewCall],
@@ -63,9 +64,9 @@ impl Api<'_> {
         Ok(chains_and_ids.into_iter().zip(next).filter_map(|((_, id), next)| Some((id, next?))).collect())
     }
 
-    /// For each call, finds a stuck call for which it would wait. A stored call is *stuck* if its queue is paused because of a
-    /// credential. A call waits for the call with the same idempotency key, and for earlier calls of its chain. Of the latter,
-    /// only those with the same consumer are reported.
+    /// For each call, finds a stuck call for which it would wait. A stored call is *stuck* if its queue is
+    /// paused because of a credential. A call waits for the call with the same idempotency key, and for
+    /// earlier calls of its chain. Of the latter, only those with the same consumer are reported.
     async fn stuck_calls(
         &self,
         calls: &[NewCall],
@@ -76,14 +77,15 @@ impl Api<'_> {
         if stuck_queues.is_empty() {
             return Ok(vec![None; calls.len()]);
         }
-        // Read as many stored calls from the front of each chain as the chain has new calls. Each new call can then report a
-        // different stuck call, so that few dry runs are needed to find them all.
+        // Read as many stored calls from the front of each chain as the chain has new calls. Each new call
+        // can then report a different stuck call, so that few dry runs are needed to find them all.
         let mut count_by_chain = BTreeMap::new();
         for chain in calls.iter().filter_map(|call| call.chain) {
             *count_by_chain.entry(chain).or_default() += 1;
         }
         let fronts = store.fronts_of_chains(&count_by_chain).await.map_err(store_error)?;
-        // Each new call below takes the next stored call from its chain's iterator, which starts again if it runs out.
+        // Each new call below takes the next stored call from its chain's iterator, which starts again if it
+        // runs out.
         let mut calls_ahead_by_chain: HashMap<_, _> = count_by_chain
             .into_keys()
             .zip(fronts.into_iter().map(|calls| calls.into_iter().cycle()))
@@ -125,7 +127,8 @@ impl Api<'_> {
 /// The call's effect at the vendor, by its route or else by its method.
 pub(super) fn kind_of(call: &Call) -> CallKind {
     if call.only_reads() {
-        // Treat a read as paid if it is not idempotent, or if it uses an amount such as credits or LLM tokens.
+        // Treat a read as paid if it is not idempotent, or if it uses an amount such as credits or LLM
+        // tokens.
         let is_paid = !call.is_idempotent() || call.params.amounts.iter().any(|(_, amount)| *amount > 0);
         return if is_paid { CallKind::PaidLookup } else { CallKind::Lookup };
     }

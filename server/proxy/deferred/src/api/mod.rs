@@ -68,8 +68,8 @@ pub fn is_under(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Authenticates and routes a request under `/_calls`. `deferred` is `None` if the proxy has no store. `is_dedicated` is true if
-/// the request came through an upstream's own port or host name.
+/// Authenticates and routes a request under `/_calls`. `deferred` is `None` if the proxy has no store.
+/// `is_dedicated` is true if the request came through an upstream's own port or host name.
 pub async fn handle(
     deferred: Option<&Deferred>,
     context: &Context,
@@ -96,7 +96,8 @@ pub async fn handle(
             Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
         }
         (&Method::POST, []) => {
-            // Only a few large bodies may be in memory at once, so hold this guard until the calls are stored.
+            // Only a few large bodies may be in memory at once, so hold this guard until the calls are
+            // stored.
             let _memory_guard = api.deferred.large_requests.acquire().await;
             api.hand_over(read_json(body).await?).await.map(ok)
         }
@@ -144,7 +145,8 @@ pub fn receipt(deferred: &Deferred, id: CallId, state: State, forecast: &Forecas
 }
 
 impl Api<'_> {
-    /// Reads a call by its id. A call that the viewer may not read gives the same 404 as a call that does not exist.
+    /// Reads a call by its id. A call that the viewer may not read gives the same 404 as a call that does not
+    /// exist.
     async fn find(&self, id: &str) -> Result<Record, Refusal> {
         // An invalid id gives an empty list, and so also a 404.
         let ids: Vec<CallId> = id.parse().into_iter().collect();
@@ -186,7 +188,8 @@ impl Api<'_> {
         Summary { call: json::call(record), forecast }
     }
 
-    /// Loads the request and response bodies of `records`. Stops after `PAGE_BYTES`, so it may return fewer entries.
+    /// Loads the request and response bodies of `records`. Stops after `PAGE_BYTES`, so it may return fewer
+    /// entries.
     async fn details(&self, records: &[Record]) -> Result<Vec<Details>, Refusal> {
         let bodies = self.deferred.store.bodies(records, PAGE_BYTES).await.map_err(store_error)?;
         let mut details = Vec::new();
@@ -269,7 +272,8 @@ impl Api<'_> {
     }
 }
 
-/// The vendor's status. `None` if its response is missing or incomplete, in which case `outcome.reason` has the proxy's error code.
+/// The vendor's status. `None` if its response is missing or incomplete, in which case `outcome.reason` has
+/// the proxy's error code.
 fn status_of_complete_response(outcome: &Outcome) -> Option<StatusCode> {
     match outcome.status {
         Some(status) if outcome.reason.is_empty() => StatusCode::from_u16(status).ok(),
@@ -298,7 +302,8 @@ async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
     serde_json::from_slice(&body).map_err(|error| Refusal::invalid(format!("the body is not valid: {error}")))
 }
 
-/// Reads a body of up to `BODY_BYTES_MAX`. The future is boxed, because the compiler cannot otherwise prove that it is `Send`.
+/// Reads a body of up to `BODY_BYTES_MAX`. The future is boxed, because the compiler cannot otherwise prove
+/// that it is `Send`.
 fn read_all(body: Body) -> BoxFuture<'static, Result<Bytes, BoxError>> {
     Box::pin(Limited::new(body, BODY_BYTES_MAX).collect().map_ok(Collected::to_bytes))
 }
@@ -326,8 +331,8 @@ fn respond(status: StatusCode, document: impl Serialize) -> Response<Body> {
     response
 }
 
-/// Adds headers with the call's id and state, by which a caller can distinguish the proxy's 202 receipt from a vendor's 202
-/// response. Also forbids caching, because only the caller's team may see the response.
+/// Adds headers with the call's id and state, by which a caller can distinguish the proxy's 202 receipt from
+/// a vendor's 202 response. Also forbids caching, because only the caller's team may see the response.
 fn with_call_headers(mut response: Response<Body>, id: CallId, state: State) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -1,5 +1,5 @@
-//! Parses the filters in the query of a request to `/_calls`. An unknown parameter is an error, because a misspelt filter would
-//! otherwise select all calls.
+//! Parses the filters in the query of a request to `/_calls`. An unknown parameter is an error, because a
+//! misspelt filter would otherwise select all calls.
 
 use std::sync::Arc;
 
@@ -70,8 +70,8 @@ impl Query {
         Ok(())
     }
 
-    /// Builds a filter for the calls that match the query and on which the requester (`viewer`) has the `right`. If the query
-    /// names no state, the filter selects the `default` states.
+    /// Builds a filter for the calls that match the query and on which the requester (`viewer`) has the
+    /// `right`. If the query names no state, the filter selects the `default` states.
     pub fn filter(&self, viewer: &Arc<Viewer>, right: Right, default: &[State]) -> Filter {
         let states = if self.states.is_empty() { default.to_vec() } else { self.states.clone() };
         Filter { queues: self.queue_filter(viewer, right), states, since: self.since }
@@ -98,7 +98,8 @@ impl Query {
         Err(Refusal::invalid("select calls by resource, consumer, team, state or since, or send all=true"))
     }
 
-    /// Fails if the query has `state` or `since`. Routes that work on whole queues cannot apply these filters.
+    /// Fails if the query has `state` or `since`. Routes that work on whole queues cannot apply these
+    /// filters.
     pub fn check_selects_queues(&self) -> Result<(), Refusal> {
         if self.states.is_empty() && self.since.is_none() {
             return Ok(());

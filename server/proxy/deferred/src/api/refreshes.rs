@@ -1,7 +1,7 @@
 //! Reports and ends a hold on OAuth token refreshes.
 //!
-//! A store holds refreshes if it may be a copy, because the original store may have used the same refresh tokens or may still
-//! need them.
+//! A store holds refreshes if it may be a copy, because the original store may have used the same refresh
+//! tokens or may still need them.
 
 use tollgate_proxy::{Refusal, Upstreams, tenants::has_refresh_tokens};
 use tracing::info;
@@ -15,7 +15,8 @@ pub fn warning(deferred: &Deferred, upstreams: &Upstreams) -> Option<String> {
     has_refresh_tokens(upstreams).then(|| warning.to_owned())
 }
 
-/// Ends the hold, and returns whether refreshes were held. The caller must have authorised `Action::ResumeRefreshes`.
+/// Ends the hold, and returns whether refreshes were held. The caller must have authorised
+/// `Action::ResumeRefreshes`.
 pub async fn resume(deferred: &Deferred, viewer: &Viewer) -> Result<bool, Refusal> {
     let was_held = deferred.store.resume_refreshes().await.map_err(store_error)?;
     if was_held {

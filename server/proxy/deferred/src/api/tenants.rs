@@ -1,7 +1,7 @@
 //! The routes under `/_tenants`, which connect, list and remove tenants. No response contains a secret.
 //!
-//! The name of a tenant's resource is its `instance`. Each change of a tenant gets a growing *version*, by which the proxy checks
-//! that the other proxies have seen the change.
+//! The name of a tenant's resource is its `instance`. Each change of a tenant gets a growing *version*, by
+//! which the proxy checks that the other proxies have seen the change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -55,7 +55,8 @@ impl Flag {
     }
 }
 
-/// Authenticates and routes a request. `is_dedicated` is true if it came through an upstream's own port or host name.
+/// Authenticates and routes a request. `is_dedicated` is true if it came through an upstream's own port or
+/// host name.
 pub async fn handle(
     deferred: Option<Arc<Deferred>>,
     context: Arc<Context>,
@@ -120,7 +121,8 @@ impl Api {
         Ok(by_name.values().filter(|tenant| self.viewer.covers(&tenant.name)).map(to_json).collect())
     }
 
-    /// Adds the tenants that have no secrets or grant left, but still have deferred calls that wait for a credential.
+    /// Adds the tenants that have no secrets or grant left, but still have deferred calls that wait for a
+    /// credential.
     async fn add_tenants_awaiting_credentials(
         &self,
         by_name: &mut BTreeMap<String, TenantStatus>,
@@ -145,7 +147,8 @@ impl Api {
         Ok(Tenant { refreshes_held: self.refreshes_held(), ..tenant })
     }
 
-    /// A warning if OAuth refreshes are suspended because the store may be a copy. `resume_refreshes` ends that suspension.
+    /// A warning if OAuth refreshes are suspended because the store may be a copy. `resume_refreshes` ends
+    /// that suspension.
     fn refreshes_held(&self) -> Option<String> {
         refreshes::warning(self.deferred.as_ref()?, &self.upstreams)
     }
@@ -157,9 +160,9 @@ impl Api {
 
     /// Stores a tenant's secrets, waits until all proxies have them, and tests them.
     ///
-    /// An existing tenant keeps its deferred calls. A removed tenant's name may now belong to another customer, so its old calls
-    /// are erased. They are also erased if a restore of the store has lost the tenant's last change, but that needs
-    /// `may_erase_calls`.
+    /// An existing tenant keeps its deferred calls. A removed tenant's name may now belong to another
+    /// customer, so its old calls are erased. They are also erased if a restore of the store has lost the
+    /// tenant's last change, but that needs `may_erase_calls`.
     async fn connect(
         &self,
         tenant: &NamedTenant,
@@ -173,7 +176,8 @@ impl Api {
             message,
         ))?;
         let secrets = tenant.secrets(fields)?;
-        // Write a heartbeat first, because a write detects whether the store has just been restored from a backup.
+        // Write a heartbeat first, because a write detects whether the store has just been restored from a
+        // backup.
         deferred.store.heartbeat().await.map_err(store_error)?;
         deferred.poll_tenants(&self.context).await.map_err(store_error)?;
         // A tenant is *lost* if the store lacks its last change, which may have been a removal.
@@ -215,10 +219,12 @@ impl Api {
                     deferred.change_tenant(&self.context, name, &removal, TenantWrite::Removal).await?;
                 deferred.wait_for_proxies(version).await?;
             }
-            // Without a store, the removal is only kept in memory. After a restart, a remaining file would undo it.
+            // Without a store, the removal is only kept in memory. After a restart, a remaining file would
+            // undo it.
             None if found_no_credential_files(&removal) => {
                 self.audit(tenant, TenantChange::Remove).await?;
-                // No store numbers this change. The time in milliseconds gives a version that also grows across restarts.
+                // No store numbers this change. The time in milliseconds gives a version that also grows
+                // across restarts.
                 let version = (clock::unix_seconds() * 1_000).max(self.context.tenants.version() + 1);
                 let removed_at = version;
                 apply_change(&self.context, name.clone(), (version, removed_at), removal).await;
@@ -242,7 +248,8 @@ impl Api {
         Ok(Removed { name: name.clone(), was_known, cancelled_calls: cancelled })
     }
 
-    /// Records a change in the cluster's audit log before it is made. The leader checks the caller's rights once more.
+    /// Records a change in the cluster's audit log before it is made. The leader checks the caller's rights
+    /// once more.
     async fn audit(&self, tenant: &NamedTenant, change: TenantChange) -> Result<(), Refusal> {
         let client = self.context.client.clone().with_deadline(CLUSTER_DEADLINE);
         let request = RecordTenantChangeRequest {
@@ -260,7 +267,8 @@ impl Api {
         Err(Refusal::unavailable(Reason::ClusterUnavailable, message))
     }
 
-    /// Erases the tenant's calls, and ends the pauses of the tenant's queues. Returns the number of cancelled calls.
+    /// Erases the tenant's calls, and ends the pauses of the tenant's queues. Returns the number of cancelled
+    /// calls.
     async fn forget_calls(&self, tenant: &NamedTenant) -> Result<u64, Refusal> {
         let Some(store) = self.deferred.as_ref().map(|deferred| &deferred.store) else { return Ok(0) };
         let cancelled = store
@@ -280,9 +288,9 @@ impl Api {
         Ok(cancelled)
     }
 
-    /// Deletes the tenant's resources from the cluster, with their counters, pauses and shared responses. Uses the viewer's token
-    /// if there is one, because the proxy's token may lack the permission. With `keeps_usage`, only invalidates the shared
-    /// responses.
+    /// Deletes the tenant's resources from the cluster, with their counters, pauses and shared responses.
+    /// Uses the viewer's token if there is one, because the proxy's token may lack the permission. With
+    /// `keeps_usage`, only invalidates the shared responses.
     async fn forget_in_cluster(&self, tenant: &NamedTenant, keeps_usage: bool) -> Result<(), Error> {
         let client = self.context.client.clone().with_deadline(CLUSTER_DEADLINE);
         let mut names = vec![tenant.instance.clone()];
@@ -306,8 +314,9 @@ impl Api {
     }
 }
 
-/// Whether the tenant had no readable credential files when `removal` was built. A removal normally lists the hashes of the files
-/// to ignore. Only if there were no files does it hold a time instead (`files_after`), and older files are then ignored.
+/// Whether the tenant had no readable credential files when `removal` was built. A removal normally lists the
+/// hashes of the files to ignore. Only if there were no files does it hold a time instead (`files_after`),
+/// and older files are then ignored.
 fn found_no_credential_files(removal: &TenantSecrets) -> bool {
     removal.files_after.is_some()
 }
@@ -349,7 +358,8 @@ async fn run_detached<T: Send + 'static>(
         .unwrap_or_else(|_| Err(Refusal::unavailable(Reason::ShuttingDown, "the proxy is shutting down")))
 }
 
-/// Reads the secrets in a request body. It checks their types by hand, because serde's type errors would quote the secrets.
+/// Reads the secrets in a request body. It checks their types by hand, because serde's type errors would
+/// quote the secrets.
 async fn read_fields(body: Body) -> Result<BTreeMap<String, String>, Refusal> {
     let invalid =
         || Refusal::invalid(r#"the body must be a JSON object of texts, such as {"refresh_token": "…"}"#);

@@ -1,7 +1,8 @@
 //! Selects the deferred calls that an authorised request may read and change.
 //!
-//! A Tollgate token gives access to the calls of its own team, on the resources that it covers. With the `administration`
-//! permission, it gives access to the calls of all teams on these resources. Callers without a token form one team.
+//! A Tollgate token gives access to the calls of its own team, on the resources that it covers. With the
+//! `administration` permission, it gives access to the calls of all teams on these resources. Callers without
+//! a token form one team.
 //!
 //! Access is checked for a whole queue, whose calls have the same team, resource, consumer and priority.
 
@@ -22,7 +23,8 @@ pub struct Viewer {
     /// Empty for a sender without a token.
     team: String,
     bearer: Option<Bearer>,
-    /// Whether the proxy requires tokens, so that the calls that it accepted without one have no owner any more.
+    /// Whether the proxy requires tokens, so that the calls that it accepted without one have no owner any
+    /// more.
     inherits_calls: bool,
 }
 
@@ -106,8 +108,8 @@ impl Viewer {
         self.bearer.as_ref().map(|bearer| bearer.secret.as_str())
     }
 
-    /// The secret of the viewer's token, if the queue's calls may be sent with it instead of the token with which they were
-    /// stored.
+    /// The secret of the viewer's token, if the queue's calls may be sent with it instead of the token with
+    /// which they were stored.
     pub fn token_for(&self, queue: &QueueLabels) -> Option<String> {
         let bearer = self.bearer.as_ref()?;
         let allows_consumer = queue.is_import() || bearer.allows_consumer(&queue.consumer);

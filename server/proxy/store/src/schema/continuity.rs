@@ -1,10 +1,11 @@
 //! Pauses all queues if the database may have lost commits. Such a database may list calls as waiting
 //! that were already sent to the vendor.
 //!
-//! A database gets a new identity when it is restored from a copy, but also in a switchover that loses nothing. Only the running
-//! proxies can tell the two apart: each numbers its transactions, and knows which of them was committed last. So the first proxy
-//! that sees a new identity pauses the queues, and the pause ends when every listed proxy has found its last commit.
-//! The [hold on OAuth refreshes](refresh_hold) begins and ends with that pause.
+//! A database gets a new identity when it is restored from a copy, but also in a switchover that loses
+//! nothing. Only the running proxies can tell the two apart: each numbers its transactions, and knows which
+//! of them was committed last. So the first proxy that sees a new identity pauses the queues, and the pause
+//! ends when every listed proxy has found its last commit. The [hold on OAuth refreshes](refresh_hold) begins
+//! and ends with that pause.
 
 use tracing::{info, warn};
 
@@ -29,10 +30,12 @@ pub struct CheckedDatabase {
     pub is_copy: bool,
 }
 
-/// Records `number` as the proxy's latest transaction, and checks that the database still has its previous commit, `last`, if given.
+/// Records `number` as the proxy's latest transaction, and checks that the database still has its previous
+/// commit, `last`, if given.
 ///
-/// If that commit is missing, the `CASE` yields NULL, which violates a NOT NULL constraint and fails the transaction. The proxy
-/// then reconnects and runs `check`. A newly inserted row has `last_commit = 0`, and always passes.
+/// If that commit is missing, the `CASE` yields NULL, which violates a NOT NULL constraint and fails the
+/// transaction. The proxy then reconnects and runs `check`. A newly inserted row has `last_commit = 0`, and
+/// always passes.
 pub fn mark(database: &mut dyn Database, proxy: i64, last: Option<i64>, number: i64) -> Result<()> {
     database.execute(
         "UPDATE tollgate_proxies SET last_commit = CASE WHEN last_commit = 0 OR last_commit >= $2 THEN $3 END WHERE id = $1",
@@ -40,8 +43,8 @@ pub fn mark(database: &mut dyn Database, proxy: i64, last: Option<i64>, number: 
     )
 }
 
-/// Checks a new connection for lost commits, and pauses all queues if some may be lost. `is_declared_copy` means that
-/// the operator has declared the database a copy, which always pauses the queues.
+/// Checks a new connection for lost commits, and pauses all queues if some may be lost. `is_declared_copy`
+/// means that the operator has declared the database a copy, which always pauses the queues.
 pub fn check(
     database: &mut dyn Database,
     proxy: i64,
@@ -56,8 +59,8 @@ pub fn check(
     let stored_identity = row.text();
     let stored_attempts = row.integer();
 
-    // An SQLite store counts the attempts to send calls twice: in the database, and in a lock file next to it. If the lock file
-    // is ahead, the database was replaced by an older copy.
+    // An SQLite store counts the attempts to send calls twice: in the database, and in a lock file next to
+    // it. If the lock file is ahead, the database was replaced by an older copy.
     let lock_file_attempts = match database.as_sqlite() {
         Some(file) => file.read_attempt_count()?,
         None => 0,
@@ -97,15 +100,17 @@ fn lacks_commit(database: &mut dyn Database, proxy: i64, last: &LastCommit, iden
         database.query("SELECT last_commit FROM tollgate_proxies WHERE id = $1", values![proxy])?.pop();
     Ok(match own_row {
         Some(mut own) => own.integer() < last.number,
-        // A proxy's row is also deleted after missed heartbeats, so a missing row only counts if the identity has changed too.
+        // A proxy's row is also deleted after missed heartbeats, so a missing row only counts if the identity
+        // has changed too.
         None => last.number > 0 && identity != last.identity,
     })
 }
 
 /// Stores the database's new identity, and asks every proxy to [`confirm`] that it has lost no commit.
 fn request_confirmations(database: &mut dyn Database, identity: &str, is_copy: bool) -> Result<()> {
-    // Wait for one confirmation from each proxy. If the database is known to be a copy, or queues are still paused from an
-    // earlier restore, require more confirmations than there are proxies, so that only an operator can end the pause.
+    // Wait for one confirmation from each proxy. If the database is known to be a copy, or queues are still
+    // paused from an earlier restore, require more confirmations than there are proxies, so that only an
+    // operator can end the pause.
     database.execute(
         "UPDATE tollgate_identity SET identity = $1, awaited = (SELECT COUNT(*) FROM tollgate_proxies)
                 + $2 + (SELECT COUNT(*) FROM tollgate_lines WHERE hold = 'RESTORED')",
@@ -116,13 +121,15 @@ fn request_confirmations(database: &mut dyn Database, identity: &str, is_copy: b
 
 /// Pauses the queues that have unfinished calls. Returns whether there are any.
 ///
-/// `hold` says why a queue is paused, and `RESTORED` marks this module's pause. [`confirm`] puts `earlier_hold` back.
+/// `hold` says why a queue is paused, and `RESTORED` marks this module's pause. [`confirm`] puts
+/// `earlier_hold` back.
 fn pause_queues(database: &mut dyn Database) -> Result<bool> {
     let hold = "UPDATE tollgate_lines SET earlier_hold = hold, hold = 'RESTORED' WHERE waiting + sending + blocked > 0 RETURNING id";
     Ok(!database.query(hold, values![])?.is_empty())
 }
 
-/// Records that the proxy has checked the database. If no other confirmation is awaited, ends the pause and returns true.
+/// Records that the proxy has checked the database. If no other confirmation is awaited, ends the pause and
+/// returns true.
 fn confirm(database: &mut dyn Database, proxy: i64) -> Result<bool> {
     let own = "UPDATE tollgate_proxies SET is_awaited = 0 WHERE id = $1 AND is_awaited = 1 RETURNING id";
     let count = "UPDATE tollgate_identity SET awaited = awaited - 1 RETURNING awaited";

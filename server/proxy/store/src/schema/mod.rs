@@ -13,7 +13,8 @@ use crate::{
 /// 0.4.0 released `1.sql`, 0.5.0 released `2.sql`, and 0.6.0 released `3.sql`.
 pub const MIGRATIONS: [&str; 3] = [include_str!("1.sql"), include_str!("2.sql"), include_str!("3.sql")];
 
-/// Migrates the tables, creates the store if it is new, and loads its keys. Returns the store's id. Needs a write transaction.
+/// Migrates the tables, creates the store if it is new, and loads its keys. Returns the store's id. Needs a
+/// write transaction.
 pub fn prepare(database: &mut dyn Database, shared: &Shared) -> Result<i64> {
     migrate(database, &MIGRATIONS)?;
     let key_hash = keyring::fingerprint(&shared.settings.key);
@@ -27,7 +28,8 @@ pub fn prepare(database: &mut dyn Database, shared: &Shared) -> Result<i64> {
     Ok(id)
 }
 
-/// Fails if `tollgate store move` has begun to move this store, because both databases would otherwise send the same calls.
+/// Fails if `tollgate store move` has begun to move this store, because both databases would otherwise send
+/// the same calls.
 fn check_not_moved(database: &mut dyn Database) -> Result<()> {
     let mut row = database.query_one("SELECT moved_to, is_move_complete FROM tollgate_store", values![])?;
     let target = row.text();
@@ -43,8 +45,9 @@ fn check_not_moved(database: &mut dyn Database) -> Result<()> {
     Err(Error::Misconfigured(message))
 }
 
-/// Returns the store's id. Fails if this proxy has earlier opened a store with another id, for example because the database was
-/// wiped since. That error also rolls back the empty store that `prepare` has just created.
+/// Returns the store's id. Fails if this proxy has earlier opened a store with another id, for example
+/// because the database was wiped since. That error also rolls back the empty store that `prepare` has just
+/// created.
 pub fn check_id(database: &mut dyn Database, shared: &Shared) -> Result<i64> {
     let id = database.query_one("SELECT id FROM tollgate_store", values![])?.integer();
     let opened_id = shared.id.load(Relaxed);

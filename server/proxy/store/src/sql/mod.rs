@@ -1,7 +1,7 @@
 //! One synchronous interface to both databases.
 //!
-//! Statements use `$1` for parameters, and no column is ever `NULL`. A round trip to PostgreSQL can take a millisecond, so the
-//! interface lets a transaction send many statements at once.
+//! Statements use `$1` for parameters, and no column is ever `NULL`. A round trip to PostgreSQL can take a
+//! millisecond, so the interface lets a transaction send many statements at once.
 
 mod postgres;
 mod sqlite;
@@ -29,21 +29,25 @@ pub(crate) enum Access {
     Write,
 }
 
-/// A connection to SQLite or PostgreSQL. A *run* is one execution of a statement, with its own list of parameter values.
+/// A connection to SQLite or PostgreSQL. A *run* is one execution of a statement, with its own list of
+/// parameter values.
 pub(crate) trait Database: Send {
-    /// Begins a write transaction, once all other write transactions have ended. Returns the time on the database's clock.
+    /// Begins a write transaction, once all other write transactions have ended. Returns the time on the
+    /// database's clock.
     fn begin(&mut self) -> Result<Millis>;
 
-    /// Identifies the server of the latest transaction. A change shows that a connection pooler has switched to another server.
-    /// Always empty for SQLite.
+    /// Identifies the server of the latest transaction. A change shows that a connection pooler has switched
+    /// to another server. Always empty for SQLite.
     fn server(&self) -> &str {
         ""
     }
 
-    /// Returns when the transaction is on disk. After any error, drop the connection, which rolls the transaction back.
+    /// Returns when the transaction is on disk. After any error, drop the connection, which rolls the
+    /// transaction back.
     fn commit(&mut self) -> Result<()>;
 
-    /// Runs a statement without results. PostgreSQL buffers it until the next query or commit, which then reports any error.
+    /// Runs a statement without results. PostgreSQL buffers it until the next query or commit, which then
+    /// reports any error.
     fn execute(&mut self, sql: &'static str, values: Vec<Value>) -> Result<()>;
 
     /// Runs a query once for each list of values, and returns the rows of each run.
@@ -59,8 +63,8 @@ pub(crate) trait Database: Send {
         rows.into_iter().try_for_each(|values| self.execute(sql, values))
     }
 
-    /// Runs statements that change the schema. `SERIAL_KEY` stands for an integer primary key. Only PostgreSQL runs the text
-    /// after `-- PostgreSQL:`.
+    /// Runs statements that change the schema. `SERIAL_KEY` stands for an integer primary key. Only
+    /// PostgreSQL runs the text after `-- PostgreSQL:`.
     fn define(&mut self, sql: &str) -> Result<()>;
 
     /// A text that changes when the database is restored from a copy.
@@ -71,7 +75,8 @@ pub(crate) trait Database: Send {
         Ok(())
     }
 
-    /// Whether the connection that has announced this proxy may still be open. Never with SQLite, which serves one proxy.
+    /// Whether the connection that has announced this proxy may still be open. Never with SQLite, which
+    /// serves one proxy.
     fn is_connected(&mut self, _proxy: i64) -> Result<bool> {
         Ok(false)
     }
@@ -105,7 +110,8 @@ pub(crate) enum Value {
     Bytes(Bytes),
 }
 
-/// The columns of a row. Each call of `integer`, `text` or `bytes` consumes the next column. `NULL` reads as 0 or as empty.
+/// The columns of a row. Each call of `integer`, `text` or `bytes` consumes the next column. `NULL` reads as
+/// 0 or as empty.
 pub(crate) struct Row(vec::IntoIter<Option<Value>>);
 
 /// The parameters of a statement.
@@ -132,7 +138,8 @@ impl Location {
     }
 }
 
-/// Parses `postgres://…`, `sqlite:FILE` or `FILE`. An error does not repeat the text, which may have a password.
+/// Parses `postgres://…`, `sqlite:FILE` or `FILE`. An error does not repeat the text, which may have a
+/// password.
 impl FromStr for Location {
     type Err = String;
 
@@ -144,7 +151,8 @@ impl FromStr for Location {
             "sqlite" => rest.strip_prefix("//").unwrap_or(rest),
             _ => text,
         };
-        // Do not take another kind of URL, or PostgreSQL's `host=… dbname=…` syntax, for the name of a new file.
+        // Do not take another kind of URL, or PostgreSQL's `host=… dbname=…` syntax, for the name of a new
+        // file.
         let is_connection_string = ["password=", "host=", "dbname="].iter().any(|key| file.contains(key));
         if file.is_empty() || file.contains("://") || is_connection_string {
             return Err("must be a file such as calls.db, or postgres://USER@HOST/DATABASE".to_owned());

@@ -25,8 +25,8 @@ const WRITER_SETTINGS: &str = "
 pub(crate) struct Sqlite {
     connection: Connection,
     file: PathBuf,
-    /// The lock file, which only the writer has. It also stores how many attempts to send a call have begun. If the database has
-    /// a lower count, it was replaced with an older copy.
+    /// The lock file, which only the writer has. It also stores how many attempts to send a call have begun.
+    /// If the database has a lower count, it was replaced with an older copy.
     lock_file: Option<File>,
 }
 
@@ -56,8 +56,8 @@ impl Sqlite {
         }
     }
 
-    /// Writes the committed number of attempts to the lock file. This needs no sync: after a power failure the number can only be
-    /// too low, which causes no false alarm.
+    /// Writes the committed number of attempts to the lock file. This needs no sync: after a power failure
+    /// the number can only be too low, which causes no false alarm.
     pub fn write_attempt_count(&self, attempts: i64) -> Result<()> {
         let Some(lock) = &self.lock_file else { return Ok(()) };
         lock.write_all_at(&attempts.to_le_bytes(), 0).map_err(|error| Error::Unavailable(error.to_string()))
@@ -65,8 +65,8 @@ impl Sqlite {
 
     /// Reads a whole table, one row at a time. Each value has the type that its column declares.
     pub fn for_each_row(&self, table: &str, mut visit: impl FnMut(Vec<Value>) -> Result<()>) -> Result<()> {
-        // Build a list of columns such as `id,CAST(tokens AS BLOB)`. The cast is needed because SQLite stores the default of a
-        // BYTEA column as text.
+        // Build a list of columns such as `id,CAST(tokens AS BLOB)`. The cast is needed because SQLite stores
+        // the default of a BYTEA column as text.
         let select_columns =
             "SELECT group_concat(iif(type = 'BYTEA', format('CAST(%s AS BLOB)', name), name) ORDER BY cid)
             FROM pragma_table_info(?1)";
@@ -122,12 +122,14 @@ impl Database for Sqlite {
         Ok(results)
     }
 
-    /// Changes the schema. It is shared with PostgreSQL, so it has the placeholder `SERIAL_KEY` for an integer primary key.
+    /// Changes the schema. It is shared with PostgreSQL, so it has the placeholder `SERIAL_KEY` for an
+    /// integer primary key.
     fn define(&mut self, sql: &str) -> Result<()> {
         Ok(self.connection.execute_batch(&sql.replace("SERIAL_KEY", "INTEGER PRIMARY KEY"))?)
     }
 
-    /// Identifies the file by its inode number and its creation time, because file systems reuse inode numbers.
+    /// Identifies the file by its inode number and its creation time, because file systems reuse inode
+    /// numbers.
     fn identity(&mut self) -> Result<String> {
         let file = fs::metadata(&self.file).map_err(|error| Error::Unavailable(error.to_string()))?;
 
@@ -162,7 +164,8 @@ fn create_files(file: &Path) -> io::Result<File> {
     if file.is_dir() {
         return Err(io::Error::other("it is a directory; name a file in it, such as calls.db"));
     }
-    // Open the file only if it is new. Closing a descriptor of an existing database would release SQLite's locks on it.
+    // Open the file only if it is new. Closing a descriptor of an existing database would release SQLite's
+    // locks on it.
     if !file.exists() {
         open_private(file)?;
         // Sync the directory, so that the new file survives a power failure.

@@ -1,6 +1,7 @@
 //! Lets SQL name the states of calls, as in `state = {waiting}`.
 //!
-//! The names become numbers and not parameters, because a partial index serves only a query that has its condition as text.
+//! The names become numbers and not parameters, because a partial index serves only a query that has its
+//! condition as text.
 
 use std::borrow::Cow;
 

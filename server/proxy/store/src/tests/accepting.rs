@@ -1,4 +1,5 @@
-//! Tests how the store accepts new calls: their contents, idempotency keys, size limits, and assignment to queues.
+//! Tests how the store accepts new calls: their contents, idempotency keys, size limits, and assignment to
+//! queues.
 
 use super::*;
 
@@ -11,7 +12,8 @@ on_both_databases!(
     calls_share_an_overflow_queue_once_there_are_too_many_queues,
 );
 
-/// Every text field contains the store's SQL placeholders and PostgreSQL's array syntax, which must not be interpreted.
+/// Every text field contains the store's SQL placeholders and PostgreSQL's array syntax, which must not be
+/// interpreted.
 async fn a_request_is_read_back_as_it_was_accepted(database: &TestDatabase) {
     let store = database.open().await;
     let tricky_text = |field: &str| format!("{field} $1 ?2 VALUES SERIAL_KEY '\"\\ {{NULL,é}}");
@@ -104,7 +106,8 @@ async fn the_store_reports_full_usage_when_a_team_reaches_its_call_limit(databas
 
     finish_call(&store, first, State::Succeeded).await;
 
-    // One of two allowed calls is left, which gives 0.5. Disk usage counts too, so a nearly full disk may give more.
+    // One of two allowed calls is left, which gives 0.5. Disk usage counts too, so a nearly full disk may
+    // give more.
     assert!((0.5..1.0).contains(&store.used_share().await.unwrap()));
 }
 
@@ -116,7 +119,8 @@ async fn a_waiting_call_reports_how_many_calls_are_ahead_and_which_queue_blocks_
     finish_call(&store, oldest, State::Succeeded).await;
     assert_eq!(read_record(&store, chained).await.position.ahead, 1);
 
-    // Another `partition` puts this call in its own queue. It still waits, because calls with the same `chain` are sent in order.
+    // Another `partition` puts this call in its own queue. It still waits, because calls with the same
+    // `chain` are sent in order.
     let blocked = store.accept(NewCall { partition: 1, chain: Some(1), ..new_call() }).await;
     let Ok(Acceptance::Stored(id, position)) = blocked else { panic!("not stored: {blocked:?}") };
     for position in [*position, read_record(&store, id).await.position] {
@@ -128,9 +132,9 @@ async fn a_waiting_call_reports_how_many_calls_are_ahead_and_which_queue_blocks_
 async fn calls_share_an_overflow_queue_once_there_are_too_many_queues(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Each `partition` gets its own queue, up to 64 non-empty queues and 256 queues in total for the same labels. Each round submits calls
-    // in 70 new partitions, and then cancels them. The overflow queue counts too, so the fourth round gets
-    // 256 - 3 * 64 - 1 = 63 queues.
+    // Each `partition` gets its own queue, up to 64 non-empty queues and 256 queues in total for the same
+    // labels. Each round submits calls in 70 new partitions, and then cancels them. The overflow queue counts
+    // too, so the fourth round gets 256 - 3 * 64 - 1 = 63 queues.
     for (round, expected_new_queues) in (0..).zip([64, 64, 64, 63, 0]) {
         let ids = accept_all(
             &store,

@@ -1,5 +1,5 @@
-//! Attempts to send a stored call. `Attempt::begin` returns whether the call may be sent, and must return true for only one
-//! attempt.
+//! Attempts to send a stored call. `Attempt::begin` returns whether the call may be sent, and must return
+//! true for only one attempt.
 
 use super::*;
 
@@ -11,7 +11,8 @@ on_both_databases!(
     a_damaged_call_is_reported_and_can_still_be_finished,
 );
 
-/// The erased call has no row, so the rows of the other calls must not be matched to the steps by their position.
+/// The erased call has no row, so the rows of the other calls must not be matched to the steps by their
+/// position.
 async fn only_one_attempt_of_a_call_begins_in_a_transaction(database: &TestDatabase) {
     let store = database.open().await;
     let [erased, other, contested] = accept_each(&store, [new_call(), new_call(), new_call()]).await;

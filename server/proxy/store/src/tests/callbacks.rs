@@ -1,4 +1,5 @@
-//! Tests how the store queues results for delivery to callback URLs, by server (`receiver`) and path (`webhook`).
+//! Tests how the store queues results for delivery to callback URLs, by server (`receiver`) and path
+//! (`webhook`).
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Damaged rows are marked, and do not affect the other rows.
 //!
-//! The tests damage an encrypted column by emptying it, or by copying another column into it. Either makes its decryption fail.
-//! In the SQL, `seq` numbers the calls from 1.
+//! The tests damage an encrypted column by emptying it, or by copying another column into it. Either makes
+//! its decryption fail. In the SQL, `seq` numbers the calls from 1.
 
 use super::*;
 

@@ -102,9 +102,11 @@ impl TestDatabase {
         with_connection(&self.location, work)
     }
 
-    /// Stops a proxy as `kill -9` does, and returns when the database has noticed. The store must have no clones or attempts left.
+    /// Stops a proxy as `kill -9` does, and returns when the database has noticed. The store must have no
+    /// clones or attempts left.
     pub fn crash(&self, store: Store) {
-        // SQLite empties its write-ahead log when it closes. A killed process does not, so the files are put back afterwards.
+        // SQLite empties its write-ahead log when it closes. A killed process does not, so the files are put
+        // back afterwards.
         let files = self.files();
         self.close(store);
         for (path, bytes) in files {
@@ -118,8 +120,9 @@ impl TestDatabase {
         let proxy = store.shared.proxy;
         drop(store);
         wait_until("the store's threads end", || shared.strong_count() == 0);
-        // Mark the proxy as disconnected by hand, with a process id that cannot exist. A connection pooler keeps the real server
-        // process alive, so the test would otherwise have to wait for missed heartbeats.
+        // Mark the proxy as disconnected by hand, with a process id that cannot exist. A connection pooler
+        // keeps the real server process alive, so the test would otherwise have to wait for missed
+        // heartbeats.
         if self.location.is_shared() && env::var_os(POOLER_VARIABLE).is_some() {
             let end = format!("UPDATE tollgate_proxies SET backend = -1 WHERE id = {proxy}");
             self.with_connection(|connection| connection.define(&end)).unwrap();
@@ -181,8 +184,8 @@ pub async fn with_failed_commit<T>(store: &Store, writes: impl Future<Output = T
     results
 }
 
-/// Runs `work` on a new connection in a new thread. A PostgreSQL connection has its own runtime, which cannot run within the
-/// test's.
+/// Runs `work` on a new connection in a new thread. A PostgreSQL connection has its own runtime, which cannot
+/// run within the test's.
 fn with_connection<T: Send>(
     location: &Location,
     work: impl FnOnce(&mut dyn Database) -> Result<T> + Send,

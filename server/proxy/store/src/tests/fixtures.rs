@@ -104,7 +104,8 @@ pub async fn claim_due_queues(store: &Store) -> Vec<QueueId> {
     store.claim(usize::MAX, |_| true).await.unwrap().iter().map(|queue| queue.id).collect()
 }
 
-/// The first `max` due calls of a queue. `None` if this proxy does not own the queue, or an operator must resume it.
+/// The first `max` due calls of a queue. `None` if this proxy does not own the queue, or an operator must
+/// resume it.
 pub async fn due_calls(store: &Store, queue: QueueId, max: usize) -> Option<Vec<CallId>> {
     store.ready(queue, max).await.unwrap().map(|calls| calls.iter().map(|call| call.id).collect())
 }

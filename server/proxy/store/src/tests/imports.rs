@@ -100,7 +100,8 @@ async fn an_import_keeps_its_results_while_it_runs_and_its_keys_for_thirty_days_
             .collect::<Vec<_>>()
     };
 
-    // Each of the two resources has no kept key and one expired key. Running the import again resets those counts.
+    // Each of the two resources has no kept key and one expired key. Running the import again resets those
+    // counts.
     assert_eq!(kept_and_expired_keys().await, [(0, 1), (0, 1)]);
     accept_all(&store, [import_row("done", "resource-a"), import_row("last", "resource-b")]).await;
     assert_eq!(kept_and_expired_keys().await, [(0, 0), (0, 0)]);
@@ -206,7 +207,8 @@ async fn the_order_of_writes_to_a_record_is_remembered_after_they_expire_or_are_
     finish_call(&store, second, State::Succeeded).await;
     finish_call(&store, unordered, State::Succeeded).await;
 
-    // `second` follows `first`, and nothing follows `second`. Check that before and after the calls have expired.
+    // `second` follows `first`, and nothing follows `second`. Check that before and after the calls have
+    // expired.
     let next_writes =
         async || store.next_writes(vec![(RECORD_CHAIN, first), (RECORD_CHAIN, second)]).await.unwrap();
     for time in [SECOND, 3 * DAY] {

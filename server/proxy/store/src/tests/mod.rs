@@ -1,13 +1,15 @@
 //! The store's suite. Each test is written once, and runs against SQLite and against PostgreSQL.
 //!
-//! `cargo test` runs the SQLite half, and reports the PostgreSQL half as ignored. `server/proxy/store/test-postgres` starts a server and
-//! runs that half. To use another server, set `TOLLGATE_TEST_POSTGRES` to a URL whose user may create databases. If that
-//! URL names a pooler, also set `TOLLGATE_TEST_POOLER`.
+//! `cargo test` runs the SQLite half, and reports the PostgreSQL half as ignored.
+//! `server/proxy/store/test-postgres` starts a server and runs that half. To use another server, set
+//! `TOLLGATE_TEST_POSTGRES` to a URL whose user may create databases. If that URL names a pooler, also set
+//! `TOLLGATE_TEST_POOLER`.
 //!
-//! The [`model`] test covers the states of calls, and crashes. The other files cover what the model leaves out, such as bounds, pages
-//! and restores. Time stands still in all tests, until a test moves it.
+//! The [`model`] test covers the states of calls, and crashes. The other files cover what the model leaves
+//! out, such as bounds, pages and restores. Time stands still in all tests, until a test moves it.
 
-/// Declares a test for each database from each `async fn(&TestDatabase)`. A function that is not listed causes a warning.
+/// Declares a test for each database from each `async fn(&TestDatabase)`. A function that is not listed
+/// causes a warning.
 macro_rules! on_both_databases {
     ($($test:ident),+ $(,)?) => {
         mod on_sqlite {$(

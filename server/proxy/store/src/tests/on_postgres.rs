@@ -1,12 +1,15 @@
-//! Tests events that only happen on a shared PostgreSQL server: switchovers, other applications, and stalled transactions.
+//! Tests events that only happen on a shared PostgreSQL server: switchovers, other applications, and stalled
+//! transactions.
 //!
-//! After a switchover, the database looks like a restored backup. The store then pauses all queues with the reason `RESTORED`, and
-//! stops refreshing unused OAuth tokens, until every proxy has confirmed in a heartbeat that its last commit still exists.
+//! After a switchover, the database looks like a restored backup. The store then pauses all queues with the
+//! reason `RESTORED`, and stops refreshing unused OAuth tokens, until every proxy has confirmed in a
+//! heartbeat that its last commit still exists.
 
 use super::{opening::simulate_restore, *};
 use crate::sql::Database;
 
-/// Starts two proxies, and stores two calls in separate queues. The second queue is paused, as if by an operator.
+/// Starts two proxies, and stores two calls in separate queues. The second queue is paused, as if by an
+/// operator.
 async fn start_two_proxies_with_calls(database: &TestDatabase) -> ([Store; 2], Vec<CallId>) {
     let first = database.open().await;
     let second = database
@@ -52,7 +55,8 @@ async fn calls_resume_after_a_database_failover_once_every_proxy_confirms_that_n
 #[tokio::test]
 #[ignore = "needs PostgreSQL: run server/proxy/store/test-postgres"]
 async fn calls_stay_paused_after_a_database_failover_with_a_lost_commit_or_a_dead_proxy() {
-    // The database loses the second proxy's last commit, or its whole row, or nothing while that proxy is dead.
+    // The database loses the second proxy's last commit, or its whole row, or nothing while that proxy is
+    // dead.
     for (data_loss_sql, is_second_dead) in [
         ("UPDATE tollgate_proxies SET last_commit = last_commit - 1 WHERE name = 'other:7680'", false),
         ("DELETE FROM tollgate_proxies WHERE name = 'other:7680'", false),
@@ -107,7 +111,8 @@ async fn the_store_still_works_after_logical_replication_and_a_user_schema_are_a
     let id = accept(&store, new_call()).await;
     database.close(store);
 
-    // Replicate all tables, and create an empty schema with the user's name, which comes before `public` in the search path.
+    // Replicate all tables, and create an empty schema with the user's name, which comes before `public` in
+    // the search path.
     let other_applications_sql =
         "CREATE PUBLICATION warehouse FOR ALL TABLES; CREATE SCHEMA AUTHORIZATION CURRENT_USER";
     database.with_connection(|connection| connection.define(other_applications_sql)).unwrap();
@@ -146,7 +151,8 @@ async fn a_store_leaves_no_session_state_on_its_postgres_connection() {
     assert_eq!(database.with_connection(after_own_work), Ok(()));
 }
 
-/// Without a lock timeout, the server process would keep waiting after its proxy has given up and reconnected.
+/// Without a lock timeout, the server process would keep waiting after its proxy has given up and
+/// reconnected.
 #[test]
 #[ignore = "needs PostgreSQL: run server/proxy/store/test-postgres"]
 fn waiting_for_the_lock_of_a_stalled_transaction_times_out() {

@@ -1,7 +1,8 @@
-//! Tests the checks on a new connection: the schema version, the encryption key, the clock, and restore detection.
+//! Tests the checks on a new connection: the schema version, the encryption key, the clock, and restore
+//! detection.
 //!
-//! A restored backup may contain calls that were already sent, so the store pauses its queues with the reason `RESTORED` until an
-//! operator resumes them.
+//! A restored backup may contain calls that were already sent, so the store pauses its queues with the reason
+//! `RESTORED` until an operator resumes them.
 
 use std::fs;
 
@@ -142,7 +143,8 @@ fn restore_detection_on_postgres_skips_only_the_queries_that_the_server_refuses(
     let read = |connection: &mut dyn Database| {
         connection.begin()?;
         connection.define("CREATE TABLE tollgate_identity (identity TEXT)")?;
-        // Read the whole identity. Then make one of its queries fail, by shadowing the function that the query calls.
+        // Read the whole identity. Then make one of its queries fail, by shadowing the function that the
+        // query calls.
         let whole = connection.identity()?;
         connection.define(
             "CREATE FUNCTION pg_control_system() RETURNS BIGINT LANGUAGE sql AS 'SELECT 1';

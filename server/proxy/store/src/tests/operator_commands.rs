@@ -132,7 +132,8 @@ async fn a_call_that_is_cancelled_in_flight_may_succeed_but_is_not_queued_again(
     ];
     assert_eq!(store.cancel(ids.clone(), &State::ALL).await, Ok(CancelCounts { calls: 0, in_flight: 3 }));
 
-    // End the three attempts: the first asks for a retry, the second succeeds, and the third is recovered when the proxy leaves.
+    // End the three attempts: the first asks for a retry, the second succeeds, and the third is recovered
+    // when the proxy leaves.
     refused.put_back(SECOND).await.unwrap();
     performed.finish(State::Succeeded, &Outcome::default(), b"").await.unwrap();
     store.leave().await.unwrap();

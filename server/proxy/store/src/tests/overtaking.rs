@@ -1,5 +1,5 @@
-//! Tests ordered writes (calls with the same `chain`) whose first call keeps failing. The store lets the next write overtake it.
-//! If the vendor performs that write, the overtaken call ends as failed.
+//! Tests ordered writes (calls with the same `chain`) whose first call keeps failing. The store lets the next
+//! write overtake it. If the vendor performs that write, the overtaken call ends as failed.
 
 use super::*;
 

@@ -93,7 +93,8 @@ async fn old_calls_lose_weight_in_the_measured_throughput(database: &TestDatabas
     database.advance(8 * SECOND);
     assert_eq!(queue_of(&store, ids[0]).await.pace, Some(4.0 / 8.0));
 
-    // After 8 + 232 seconds, four calls in four minutes are scaled to one call in one minute. The new call makes two.
+    // After 8 + 232 seconds, four calls in four minutes are scaled to one call in one minute. The new call
+    // makes two.
     database.advance(232 * SECOND);
     finish_call(&store, ids[5], State::Succeeded).await;
     assert_eq!(queue_of(&store, ids[0]).await.pace, Some(2.0 / 60.0));

@@ -44,7 +44,8 @@ async fn a_late_result_replaces_an_unknown_outcome_unless_the_call_was_retried(d
     assert_eq!(store.response_body(&read_record(&store, untouched).await).await, Ok(Some("late".into())));
 }
 
-/// With PostgreSQL, the second proxy starts but takes over nothing. With SQLite, the file lock keeps it from starting.
+/// With PostgreSQL, the second proxy starts but takes over nothing. With SQLite, the file lock keeps it from
+/// starting.
 async fn a_running_proxy_keeps_its_calls_when_another_starts_under_its_name(database: &TestDatabase) {
     let store = database.open().await;
     let id = accept(&store, new_call()).await;
@@ -62,8 +63,8 @@ async fn a_running_proxy_keeps_its_calls_when_another_starts_under_its_name(data
     assert_eq!(state_of(&store, id).await, State::Sending);
 }
 
-/// SQLite's lock proves that the first proxy is dead. With PostgreSQL, the second proxy waits for missing heartbeats. After a time
-/// in which all proxies were silent, it still waits for five seconds.
+/// SQLite's lock proves that the first proxy is dead. With PostgreSQL, the second proxy waits for missing
+/// heartbeats. After a time in which all proxies were silent, it still waits for five seconds.
 async fn a_proxy_with_another_name_takes_over_once_the_first_is_surely_dead(database: &TestDatabase) {
     let first = database.open().await;
     let id = accept(&first, new_call()).await;
@@ -86,7 +87,8 @@ async fn a_proxy_with_another_name_takes_over_once_the_first_is_surely_dead(data
 async fn expired_calls_are_erased_in_bounded_steps(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Store one call more than the 200 that one transaction erases. `erase_expired` returns whether more may be left.
+    // Store one call more than the 200 that one transaction erases. `erase_expired` returns whether more may
+    // be left.
     let ids = accept_all(&store, (0..201).map(|_| new_call())).await;
     cancel(&store, ids.clone()).await.unwrap();
     let first = read_record(&store, ids[0]).await;

@@ -13,8 +13,8 @@ use crate::{http, torture::route::Route};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Waits until every node runs, votes, is reachable and has the whole log. If that takes more than one poll,
-    /// the time is added to [`Cluster::catch_up_times`].
+    /// Waits until every node runs, votes, is reachable and has the whole log. If that takes more than one
+    /// poll, the time is added to [`Cluster::catch_up_times`].
     ///
     /// # Errors
     /// If that takes longer than [`WAIT_TIMEOUT`], or a process ends.
@@ -41,7 +41,8 @@ impl Cluster {
             let problem = match (self.unresponsive_node().await, self.status().await) {
                 (Some(id), _) => Some(format!("node {id} does not answer")),
                 (None, Ok(status)) => {
-                    // Keep the first commit index that is seen, because under load followers always trail the newest one.
+                    // Keep the first commit index that is seen, because under load followers always trail the
+                    // newest one.
                     if target_index == 0 {
                         target_index = status.commit_index;
                     }
@@ -78,8 +79,8 @@ impl Cluster {
         None
     }
 
-    /// Describes why the cluster is not healthy yet, or returns `None` if it is. Every node must have reached log index
-    /// `target_index`.
+    /// Describes why the cluster is not healthy yet, or returns `None` if it is. Every node must have reached
+    /// log index `target_index`.
     fn why_unhealthy(&self, status: &v1::GetClusterResponse, target_index: u64) -> Option<String> {
         for id in self.nodes.keys() {
             let Some(member) = status.members.iter().find(|member| member.id == *id) else {

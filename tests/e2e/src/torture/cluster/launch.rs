@@ -19,7 +19,8 @@ impl Cluster {
         let mut command = self.command(id, &host);
         let process = Process::start(command.stdout(log.try_clone()?).stderr(log))?;
         if let Network::Proxies(proxies) = &self.network {
-            // Tell the proxies between the nodes which process runs on this host, and where to forward its traffic.
+            // Tell the proxies between the nodes which process runs on this host, and where to forward its
+            // traffic.
             proxies.register(host.number, process.pid(), host.peer.parse().map_err(io::Error::other)?);
         }
         self.nodes.entry(id).and_modify(|node| node.process = Some(process));
@@ -36,7 +37,8 @@ impl Cluster {
                 command
             }
         };
-        // Skip draining at shutdown. Use the environment, because the older binaries in upgrade tests reject the flag.
+        // Skip draining at shutdown. Use the environment, because the older binaries in upgrade tests reject
+        // the flag.
         command.env("TOLLGATE_DRAIN", "0s");
         let listen =
             Addresses { client: host.client.clone(), peer: host.peer.clone(), http: host.http.clone() };

@@ -61,7 +61,8 @@ impl Cluster {
         self.nodes.remove(&id).ok_or_else(|| format!("there is no node {id}"))
     }
 
-    /// Removes a node that cannot come back, and starts a new node on its host, as `docs/operating/runbook.md` describes.
+    /// Removes a node that cannot come back, and starts a new node on its host, as
+    /// `docs/operating/runbook.md` describes.
     ///
     /// # Errors
     /// As [`Cluster::join`] and [`Cluster::remove`].

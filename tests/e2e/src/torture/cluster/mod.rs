@@ -1,7 +1,7 @@
 //! Starts and stops a cluster of real processes.
 //!
-//! All nodes run on this machine. A *host* is only the addresses and the data directory for one node. A replacement node reuses
-//! the host under a new id.
+//! All nodes run on this machine. A *host* is only the addresses and the data directory for one node. A
+//! replacement node reuses the host under a new id.
 
 mod files;
 mod health;

@@ -13,7 +13,8 @@ use tollgate_replica::members::NodeId;
 
 use super::context::{FaultContext, FaultOutcome};
 
-/// The size of the checksum that ends each write. It can contain zeros, which `tear` must not mistake for unused space.
+/// The size of the checksum that ends each write. It can contain zeros, which `tear` must not mistake for
+/// unused space.
 const CHECKSUM_BYTES: usize = 4;
 
 #[derive(Clone, Copy)]
@@ -53,7 +54,8 @@ enum Restart {
     NothingToDamage(String),
 }
 
-/// Kills a random node, damages the newest file with this `suffix` in its `subdirectory`, and restarts the node.
+/// Kills a random node, damages the newest file with this `suffix` in its `subdirectory`, and restarts the
+/// node.
 async fn restart_with_damaged_file(
     context: &mut FaultContext<'_>,
     subdirectory: &str,

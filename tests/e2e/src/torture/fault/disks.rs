@@ -90,8 +90,8 @@ pub async fn slow_fsync(context: &mut FaultContext<'_>) -> Result<FaultOutcome, 
     Ok(FaultOutcome::Completed)
 }
 
-/// Makes a node's fsyncs fail or wait, for as long as the process that this returns lives. `injection` is in the
-/// syntax of strace's `inject` option. An error is a reason to skip the fault.
+/// Makes a node's fsyncs fail or wait, for as long as the process that this returns lives. `injection` is in
+/// the syntax of strace's `inject` option. An error is a reason to skip the fault.
 async fn intercept_fsync(
     context: &mut FaultContext<'_>,
     victim: NodeId,

@@ -75,7 +75,8 @@ pub async fn redefine(context: &mut FaultContext<'_>) -> Result<FaultOutcome, St
             .get(REDEFINED_BUCKET)
             .await
             .map_err(|error| error.to_string())?;
-        // On a slow machine, the outcome may stay unknown. That is no failure: the next update reads the definition again.
+        // On a slow machine, the outcome may stay unknown. That is no failure: the next update reads the
+        // definition again.
         context.operator.update(workload::with_bucket(current, bucket)).await;
         context.sleep_secs(0.5..2.0).await;
     }

@@ -68,8 +68,8 @@ faults! {
     SuspendAll "all stopped (SIGSTOP)" => processes::suspend_all;
     /// The wall clock of a node jumps by an hour, and back.
     JumpClock "wall clock ± 1 h" => clocks::jump;
-    /// The wall clock of a node is off by an hour between two outages of the whole cluster. Nodes use their wall clocks to
-    /// measure such an outage.
+    /// The wall clock of a node is off by an hour between two outages of the whole cluster. Nodes use their
+    /// wall clocks to measure such an outage.
     JumpClockInOutage "wall clock ± 1 h, all killed" => clocks::jump_in_outage;
 
     /// All traffic to and from the leader is blocked.

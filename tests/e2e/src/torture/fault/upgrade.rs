@@ -1,5 +1,5 @@
-//! Tests a rolling upgrade under load, with the leader last. It includes a rollback, which is possible as long as the
-//! cluster still uses the old log version (`rules` in the API).
+//! Tests a rolling upgrade under load, with the leader last. It includes a rollback, which is possible as
+//! long as the cluster still uses the old log version (`rules` in the API).
 
 use std::{
     fs,
@@ -91,7 +91,8 @@ async fn wait_for_latest_log_version(context: &mut FaultContext<'_>) -> Result<(
     }
 }
 
-/// Checks that the old binary rejects an upgraded node's data, and that the new binary still starts from that data.
+/// Checks that the old binary rejects an upgraded node's data, and that the new binary still starts from that
+/// data.
 async fn check_downgrade_is_refused(
     context: &mut FaultContext<'_>,
     old_binary: &Path,

@@ -46,7 +46,8 @@ pub async fn run_client(client: RecordingClient, mut rng: StdRng, stopped: watch
     }
 }
 
-/// Acquires a slot, renews it up to twice, and releases it. Sometimes releases and renews it again afterwards.
+/// Acquires a slot, renews it up to twice, and releases it. Sometimes releases and renews it again
+/// afterwards.
 async fn use_slot(client: &RecordingClient, rng: &mut StdRng) {
     let priority = [Priority::High, Priority::Medium, Priority::Low][rng.random_range(0..3)];
     let wait = Nanos::from_millis(if rng.random_bool(0.5) { rng.random_range(1..3_000) } else { 0 });

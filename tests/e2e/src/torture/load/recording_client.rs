@@ -1,7 +1,7 @@
 //! A client that records each request and reply in the history, converted to the limiter's types.
 //!
-//! The *history* is what the simulator's checkers judge after the run. A *replay* is an earlier grant that the cluster returns
-//! again for a repeated request id.
+//! The *history* is what the simulator's checkers judge after the run. A *replay* is an earlier grant that
+//! the cluster returns again for a repeated request id.
 
 use std::{iter, sync::Arc, time::Duration};
 

@@ -1,6 +1,7 @@
 //! A network namespace for each node, joined by a bridge.
 //!
-//! A blackhole route in the sender's namespace cuts one direction. That needs neither a firewall nor traffic shaping.
+//! A blackhole route in the sender's namespace cuts one direction. That needs neither a firewall nor traffic
+//! shaping.
 
 use std::{
     collections::BTreeSet,

@@ -137,7 +137,8 @@ async fn forward(caller: TcpStream, from: SocketAddr, callee_host: usize, shared
     }
 }
 
-/// Copies one direction of a connection until it closes or is reset. While the link is cut, data is held back, not lost.
+/// Copies one direction of a connection until it closes or is reset. While the link is cut, data is held
+/// back, not lost.
 async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut link: watch::Receiver<LinkFaults>) {
     let resets_at_start = link.borrow().resets;
     let mut chunk = vec![0; CHUNK_BYTES];

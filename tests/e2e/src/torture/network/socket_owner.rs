@@ -1,5 +1,5 @@
-//! Finds the process that owns a loopback connection. All nodes connect from the same address, so only the kernel's socket
-//! tables can distinguish them.
+//! Finds the process that owns a loopback connection. All nodes connect from the same address, so only the
+//! kernel's socket tables can distinguish them.
 
 use std::{fs, net::SocketAddr};
 
@@ -11,8 +11,8 @@ pub fn find_pid(from: SocketAddr, to: SocketAddr, pids: impl IntoIterator<Item =
     pids.into_iter().find(|process| has_open(*process, &socket))
 }
 
-/// The inode of the socket in this line, if it connects these ports. The fields are: number, local address, remote
-/// address, state, queues, timer, retransmits, user, timeout, inode.
+/// The inode of the socket in this line, if it connects these ports. The fields are: number, local address,
+/// remote address, state, queues, timer, retransmits, user, timeout, inode.
 fn inode_between(line: &str, local: u16, remote: u16) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, local_address, remote_address, _, _, _, _, _, _, inode, ..] = fields[..] else { return None };

@@ -114,7 +114,8 @@ fn the_report_lists_the_used_and_the_unavailable_networks() {
 
 #[test]
 fn recovery_time_targets_are_checked_only_after_at_least_20_leader_kills() {
-    // From 20 kills on, the median must be at most 1 s, and the maximum 3 s. From 100 kills on, p99 must be at most 1.5 s.
+    // From 20 kills on, the median must be at most 1 s, and the maximum 3 s. From 100 kills on, p99 must be
+    // at most 1.5 s.
     assert_eq!(with_recovery_times_ms([9_000; 19]).missed_targets(), EMPTY);
     assert_eq!(with_recovery_times_ms([1_000; 20]).missed_targets(), EMPTY);
     assert_eq!(

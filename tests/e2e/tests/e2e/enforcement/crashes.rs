@@ -1,4 +1,5 @@
-//! Kills worker processes in the middle of their calls to a mock vendor, and checks that their slots are freed.
+//! Kills worker processes in the middle of their calls to a mock vendor, and checks that their slots are
+//! freed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -44,7 +45,8 @@ async fn the_slots_of_killed_workers_are_freed_after_the_lease_and_grace_period(
     assert_no_unexplained_failures(&testbed, &ledger, &worker_counts);
 }
 
-/// Waits until a killed consumer holds no slots, and asserts that each slot expires on time. Returns how many slots it held.
+/// Waits until a killed consumer holds no slots, and asserts that each slot expires on time. Returns how many
+/// slots it held.
 async fn wait_for_slots_to_expire(
     testbed: &Testbed,
     consumer: &str,

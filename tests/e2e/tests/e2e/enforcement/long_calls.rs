@@ -22,11 +22,11 @@ const SPEED_UP: u32 = 20;
 /// The vendor's limit on concurrent long calls.
 const LONG_CALLS_MAX: usize = 25;
 
-/// The minimum *gain*: the average number of calls in flight, divided by `LONG_CALLS_MAX`. The *plain rule*, which counts every
-/// call from its start, allows a gain of at most 1.
+/// The minimum *gain*: the average number of calls in flight, divided by `LONG_CALLS_MAX`. The *plain rule*,
+/// which counts every call from its start, allows a gain of at most 1.
 ///
-/// The quick run expects less. Its dispatch tolerance of 400 ms, times `SPEED_UP`, is 8 s on the vendor's clock, so its calls
-/// count after 20 - 8 = 12 s. In the full run they count after 19.5 s.
+/// The quick run expects less. Its dispatch tolerance of 400 ms, times `SPEED_UP`, is 8 s on the vendor's
+/// clock, so its calls count after 20 - 8 = 12 s. In the full run they count after 19.5 s.
 const GAIN_MIN_QUICK_RUN: f64 = 1.5;
 const GAIN_MIN_FULL_RUN: f64 = 3.0;
 
@@ -35,19 +35,23 @@ async fn a_concurrency_limit_that_applies_only_to_long_calls_does_not_restrict_s
     assert_meets_target(exceed_the_limit_with_short_calls).await;
 }
 
-/// Checks that more than `LONG_CALLS_MAX` calls run at once without refusals of punctual calls, because short calls do not count.
+/// Checks that more than `LONG_CALLS_MAX` calls run at once without refusals of punctual calls, because short
+/// calls do not count.
 ///
-/// Panics on incorrect behaviour. Returns `Err` for a missed target, which `assert_meets_target` retries if the machine stalled.
+/// Panics on incorrect behaviour. Returns `Err` for a missed target, which `assert_meets_target` retries if
+/// the machine stalled.
 async fn exceed_the_limit_with_short_calls() -> Result<(), String> {
     let testbed =
         if is_full_run() { start_in_real_time().await } else { start_with_faster_clock(SPEED_UP).await };
     let duration = if is_full_run() { LATENCY_MAX * 4 } else { test_params().load_duration };
 
-    // The mock vendor measures utilization against `LONG_CALLS_MAX` but includes short calls, so its figure is the gain.
+    // The mock vendor measures utilization against `LONG_CALLS_MAX` but includes short calls, so its figure
+    // is the gain.
     let FleetRun { ledger, worker_counts, utilization: gain } = run_fleet(&testbed, duration).await;
     println!("at most {} at a time, {gain:.1} times what the plain rule allows", ledger.highest_concurrency);
 
-    // Correctness: only a call that arrives late may be refused, because other calls can have become long by then.
+    // Correctness: only a call that arrives late may be refused, because other calls can have become long by
+    // then.
     let lookback = Duration::ZERO;
     let refusals_per_late_call = 1;
     let unexplained = ledger.unexplained_refusals(lookback, refusals_per_late_call).count();
@@ -88,8 +92,8 @@ fn profile() -> Profile {
     Profile::from(Salesforce::ENTERPRISE).with_latency(LATENCY_MIN..=LATENCY_MAX)
 }
 
-/// Makes slots count only long calls. They count earlier by the dispatch tolerance (the time within which a granted
-/// call must reach the vendor), because a call can become long while another is in transit.
+/// Makes slots count only long calls. They count earlier by the dispatch tolerance (the time within which a
+/// granted call must reach the vendor), because a call can become long while another is in transit.
 fn count_only_long_calls(mut resource: Resource, long_after: Duration, tolerance: Duration) -> Resource {
     resource.dispatch_tolerance = tolerance.try_into().ok();
     for limit in &mut resource.limits {

@@ -10,8 +10,8 @@ use crate::enforcement::testbed::{Testbed, test_params};
 /// The percentage of the documented limit that the vendor enforces.
 const ENFORCED_PERCENT: u32 = 70;
 
-/// The fewest calls that the vendor must serve in the full run. It is 95 % of a baseline of 4,154 calls, measured with release
-/// 0.3.0 and a vendor whose headers do not state the lower limit.
+/// The fewest calls that the vendor must serve in the full run. It is 95 % of a baseline of 4,154 calls,
+/// measured with release 0.3.0 and a vendor whose headers do not state the lower limit.
 const SERVED_MIN: usize = 3_946;
 
 /// Lowers the vendor's limit, and checks the share of calls refused after the first refusal.

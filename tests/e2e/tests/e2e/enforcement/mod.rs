@@ -1,8 +1,8 @@
-//! Runs 200 workers in four processes against a mock vendor, with a three-node cluster limiting their calls. The tests check the
-//! vendor's ledger of received calls for refusals and unused capacity.
+//! Runs 200 workers in four processes against a mock vendor, with a three-node cluster limiting their calls.
+//! The tests check the vendor's ledger of received calls for refusals and unused capacity.
 //!
-//! The default quick run suits busy machines. The full run (`just e2e`) takes minutes, and requires the utilization that
-//! `docs/reference/performance.md` reports.
+//! The default quick run suits busy machines. The full run (`just e2e`) takes minutes, and requires the
+//! utilization that `docs/reference/performance.md` reports.
 
 mod crashes;
 mod long_calls;

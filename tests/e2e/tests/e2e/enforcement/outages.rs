@@ -10,7 +10,8 @@ use tollgate_mock_vendor::Outage;
 
 use crate::enforcement::testbed::{Testbed, assert_no_unexplained_failures, test_params};
 
-/// An open circuit lets only single probes through. Without the breaker, about 38 calls a second would arrive.
+/// An open circuit lets only single probes through. Without the breaker, about 38 calls a second would
+/// arrive.
 const FAILING_CALLS_MAX: usize = 16;
 
 /// The rate limit of the mock HubSpot.
@@ -23,8 +24,8 @@ async fn a_vendor_gets_no_burst_of_calls_after_an_outage() {
     }
 }
 
-/// Takes the vendor down while a fleet works. Checks that the circuit breaker holds calls back during the outage, and that they
-/// do not arrive in a burst afterwards.
+/// Takes the vendor down while a fleet works. Checks that the circuit breaker holds calls back during the
+/// outage, and that they do not arrive in a burst afterwards.
 async fn run_outage(outage: Outage) -> Result<(), String> {
     let testbed = Testbed::start_with(Vendor::Hubspot, add_circuit_breaker).await;
     let fleet = testbed.start_fleet();

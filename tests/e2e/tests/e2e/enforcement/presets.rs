@@ -38,7 +38,8 @@ async fn the_apollo_preset_causes_no_refusals_and_serves_urgent_calls_quickly() 
     assert!(urgent < window / 4, "the p95 latency of urgent calls is {urgent:?}");
 }
 
-/// Runs a fleet with the preset, and checks refusals and utilization. Returns the vendor's window and the workers' counts.
+/// Runs a fleet with the preset, and checks refusals and utilization. Returns the vendor's window and the
+/// workers' counts.
 async fn assert_no_refusals(vendor: Vendor, preset: &str) -> (Duration, WorkerCounts) {
     let testbed = Testbed::start_with_preset(vendor, preset).await;
     // Run for three periods, which always contain two whole windows.

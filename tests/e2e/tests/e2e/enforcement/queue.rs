@@ -15,7 +15,8 @@ async fn an_urgent_call_overtakes_all_queued_calls() {
     assert_meets_target(send_urgent_call_behind_queue).await;
 }
 
-/// Fills the queue with low-priority requests, sends an urgent one, and counts the calls that reach the vendor before it.
+/// Fills the queue with low-priority requests, sends an urgent one, and counts the calls that reach the
+/// vendor before it.
 async fn send_urgent_call_behind_queue() -> Result<(), String> {
     let testbed = Testbed::start(Vendor::Salesforce).await;
     let queue_length = test_params().queue_length;

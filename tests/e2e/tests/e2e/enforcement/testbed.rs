@@ -124,7 +124,8 @@ impl Testbed {
         Testbed { processes, vendor, scenario }
     }
 
-    /// The period of the vendor's shortest rate limit. For a vendor that limits concurrency, the duration of its longest call.
+    /// The period of the vendor's shortest rate limit. For a vendor that limits concurrency, the duration of
+    /// its longest call.
     pub fn vendor_window(&self) -> Duration {
         self.scenario.window()
     }
@@ -221,7 +222,8 @@ pub async fn run_fleet(testbed: &Testbed, duration: Duration) -> FleetRun {
     FleetRun { ledger, worker_counts, utilization }
 }
 
-/// Like [`assert_no_unexplained_failures`], and also asserts that workers retried only refusals and gave up no call.
+/// Like [`assert_no_unexplained_failures`], and also asserts that workers retried only refusals and gave up
+/// no call.
 pub fn assert_all_served(testbed: &Testbed, run: &FleetRun) {
     let FleetRun { ledger, worker_counts, .. } = run;
     assert_no_unexplained_failures(testbed, ledger, worker_counts);

@@ -24,8 +24,8 @@ async fn a_caller_that_hangs_up_keeps_its_slot() {
 async fn run_workers_that_time_out(unanswered: Unanswered) -> Ledger {
     let testbed = Testbed::start_with(Vendor::Salesforce, |mut resource| {
         for limit in &mut resource.limits {
-            // Keep the slot of a timed-out call for one more lease, which outlasts the longest call. Tollgate rules out
-            // refusals only if `unanswered_hold` is set.
+            // Keep the slot of a timed-out call for one more lease, which outlasts the longest call. Tollgate
+            // rules out refusals only if `unanswered_hold` is set.
             if let Some(Kind::Concurrency(slots)) = &mut limit.kind {
                 slots.unanswered_hold = slots.lease_default;
             }

@@ -1,5 +1,6 @@
-//! Generates closed-loop and open-loop load, and counts the results. Closed-loop callers wait for each reply, and open-loop
-//! callers do not. A *refusal* is the error `RESOURCE_EXHAUSTED`, by which an overloaded node sheds a request.
+//! Generates closed-loop and open-loop load, and counts the results. Closed-loop callers wait for each reply,
+//! and open-loop callers do not. A *refusal* is the error `RESOURCE_EXHAUSTED`, by which an overloaded node
+//! sheds a request.
 
 use std::{
     sync::{

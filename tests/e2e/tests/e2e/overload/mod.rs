@@ -1,8 +1,8 @@
 //! An overloaded cluster keeps granting, refuses the excess quickly with a retry delay, and recovers
 //! afterwards.
 //!
-//! Each round has four phases: normal load, too many callers, a fixed request rate far above capacity, and normal load again.
-//! The grant rate of the first phase is the baseline for the other three.
+//! Each round has four phases: normal load, too many callers, a fixed request rate far above capacity, and
+//! normal load again. The grant rate of the first phase is the baseline for the other three.
 
 mod callers;
 
@@ -42,7 +42,8 @@ const GOODPUT_MIN: f64 = 0.8;
 /// nodes.
 const OPEN_LOOP_GOODPUT_MIN: f64 = 0.25;
 
-/// Even on a stalling machine, the best rate of each phase must reach this share of the best rate before the overload.
+/// Even on a stalling machine, the best rate of each phase must reach this share of the best rate before the
+/// overload.
 const STALLED_GOODPUT_MIN: f64 = 0.05;
 
 /// A long election timeout, so that stalls of a busy machine cause no elections.
@@ -98,8 +99,8 @@ async fn find_overloading_callers(cluster: &Processes) -> Result<usize, String> 
     }
 }
 
-/// The measurements before, during and after both kinds of overload. In the closed loop, too many callers each wait for their
-/// reply. In the open loop, requests are sent at a fixed rate regardless of replies.
+/// The measurements before, during and after both kinds of overload. In the closed loop, too many callers
+/// each wait for their reply. In the open loop, requests are sent at a fixed rate regardless of replies.
 #[derive(Default)]
 struct Measurements {
     normal_load: Arc<Counts>,

@@ -1,12 +1,14 @@
 //! Checks that the limiter does not understate the remaining quota of a sliding window.
 //!
-//! For example, if a window allows 10 calls and only 3 can still count in it, a grant must show at least 7 as available.
+//! For example, if a window allows 10 calls and only 3 can still count in it, a grant must show at least 7 as
+//! available.
 //!
-//! The checker has two models of a window's use. `OwnUse` adds up Tollgate's grants. If programs outside Tollgate share the vendor
-//! account, only the vendor's reports show that *external use*, and `exact_vendor_quotas` selects the reliable reports.
+//! The checker has two models of a window's use. `OwnUse` adds up Tollgate's grants. If programs outside
+//! Tollgate share the vendor account, only the vendor's reports show that *external use*, and
+//! `exact_vendor_quotas` selects the reliable reports.
 //!
-//! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit named `WINDOW`.
-//! A report is *prompt* if it arrives within an eighth of the period after its grant.
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit
+//! named `WINDOW`. A report is *prompt* if it arrives within an eighth of the period after its grant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +34,8 @@ use crate::{
 /// A resource, one of its limits, and a scope value such as a key or a consumer.
 type CounterId<'a> = (&'a ResourceName, &'a LimitName, Label);
 
-/// Checks that each grant reports at least as much remaining quota as the known usage leaves. `shared_resource` names the resource,
-/// if any, whose vendor account is also used outside Tollgate.
+/// Checks that each grant reports at least as much remaining quota as the known usage leaves.
+/// `shared_resource` names the resource, if any, whose vendor account is also used outside Tollgate.
 pub(super) fn check_unused_quota_is_available(
     history: &History,
     shared_resource: Option<&ResourceName>,
@@ -96,8 +98,8 @@ fn checkable_grants(history: &History) -> Vec<CheckableGrant<'_>> {
     grants
 }
 
-/// The first permit whose call had a latency spike. That call stays in the vendor's window for longer than in ours, so it
-/// looks like external use, and later grants on the account cannot be checked.
+/// The first permit whose call had a latency spike. That call stays in the vendor's window for longer than in
+/// ours, so it looks like external use, and later grants on the account cannot be checked.
 fn first_latency_spike(history: &History) -> Option<PermitId> {
     history.vendor_calls.iter().filter(|call| call.is_late).map(|call| call.permit).min()
 }
@@ -143,7 +145,8 @@ impl<'a> OwnUse<'a> {
         }
     }
 
-    /// Adds the grant to the limit's window, and returns the use of that window. `None` if the limit does not apply to the grant.
+    /// Adds the grant to the limit's window, and returns the use of that window. `None` if the limit does not
+    /// apply to the grant.
     fn add(&mut self, grant: &CheckableGrant<'a>, limit: &'a Limit, window: &SlidingWindow) -> Option<u64> {
         let scope_value = grant.target.scope_value(limit)?;
         let now = grant.step.now.cluster;
@@ -164,7 +167,8 @@ impl<'a> OwnUse<'a> {
     }
 }
 
-/// Returns the vendor's remaining quota just before each grant, for the grants at which the limiter knows it exactly.
+/// Returns the vendor's remaining quota just before each grant, for the grants at which the limiter knows it
+/// exactly.
 fn exact_vendor_quotas(history: &History, resource: &ResourceName) -> BTreeMap<PermitId, u64> {
     let mut definitions = Definitions::default();
     let mut reports = QuotaReports::default();
@@ -178,8 +182,8 @@ fn exact_vendor_quotas(history: &History, resource: &ResourceName) -> BTreeMap<P
         if let Some(grant) = step.new_grant_for(resource) {
             reports.start_call(grant.permit, step.now.cluster);
         } else if let Some(permit) = reports.ended_call(&step) {
-            // The limiter may know only a part of the external use that older log versions have debited, so no later report is
-            // exact.
+            // The limiter may know only a part of the external use that older log versions have debited, so
+            // no later report is exact.
             if step.log_version < LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
                 break;
             }
@@ -196,7 +200,8 @@ struct QuotaReports {
     permits: BTreeSet<PermitId>,
     /// The newest call and the time of its grant, until any call ends.
     call_in_flight: Option<(PermitId, ClusterTime)>,
-    /// The quotas from the latest calls in a row that each ran alone, succeeded, and promptly reported some quota as left.
+    /// The quotas from the latest calls in a row that each ran alone, succeeded, and promptly reported some
+    /// quota as left.
     streak: Vec<u64>,
     /// The quota of each exact report, keyed by the next permit that was granted.
     exact_quotas: BTreeMap<PermitId, u64>,
@@ -208,7 +213,8 @@ impl QuotaReports {
         if self.call_in_flight.is_some() {
             self.streak.clear();
         }
-        // It takes two reports. At the first, the limiter may still allow for calls of ours that the vendor had not counted yet.
+        // It takes two reports. At the first, the limiter may still allow for calls of ours that the vendor
+        // had not counted yet.
         if let [.., _previous, remaining] = self.streak[..] {
             self.exact_quotas.insert(permit, remaining);
         }

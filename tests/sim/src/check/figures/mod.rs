@@ -1,9 +1,10 @@
-//! Checks the remaining quota of sliding windows that the limiter states in its grants (part of property S13).
-//! Vendors report their own remaining quota in their responses. If only Tollgate's workers use the vendor account, correct
-//! reports must never reduce the limiter's remaining quota.
+//! Checks the remaining quota of sliding windows that the limiter states in its grants (part of property
+//! S13). Vendors report their own remaining quota in their responses. If only Tollgate's workers use the
+//! vendor account, correct reports must never reduce the limiter's remaining quota.
 //!
-//! If others share the account, the limiter must adopt the reported quota. It may ignore one report, but not two in a row.
-//! From `EXTERNAL_USAGE_CAN_DECREASE` on, its estimate of external use must also fall when a report shows less external use.
+//! If others share the account, the limiter must adopt the reported quota. It may ignore one report, but not
+//! two in a row. From `EXTERNAL_USAGE_CAN_DECREASE` on, its estimate of external use must also fall when a
+//! report shows less external use.
 //!
 //! `docs/reference/guarantees.md` defines S13.
 
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn available_quota_must_match_the_granted_calls_exactly_on_an_unshared_vendor_account() {
-        // The first call still counts at 7 s. After 9 s (the period and one sub-interval), it must have left the window.
+        // The first call still counts at 7 s. After 9 s (the period and one sub-interval), it must have left
+        // the window.
         for (last_ms, available, is_valid) in
             [(7_000, 8, true), (7_000, 7, false), (9_100, 8, false), (9_100, 9, true)]
         {
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_slow_call_may_be_charged_to_a_window_for_longer_only_after_a_late_permit_refund() {
-        // A permit that is returned late shows that workers run late. Only then may call 2, which ends at 5 s, count at 12 s.
+        // A permit that is returned late shows that workers run late. Only then may call 2, which ends at 5
+        // s, count at 12 s.
         for (returned_ms, is_valid) in [(900, true), (0, false)] {
             let mut run = ten_calls_per_8_secs(Account::Private);
             run.log_at_ms(0, acquire("a"), permit_with_available(1, 9));

@@ -10,7 +10,8 @@ pub(super) struct Debit {
     pub weight: u64,
 }
 
-/// Returns the longest time that a call counts in the window: the period, the tolerance, and one sub-interval for rounding.
+/// Returns the longest time that a call counts in the window: the period, the tolerance, and one sub-interval
+/// for rounding.
 pub(super) fn max_time_in_window(window: &SlidingWindow, tolerance: Nanos) -> Nanos {
     window.period + tolerance + Nanos(window.period.0.div_ceil(u64::from(window.resolution)))
 }

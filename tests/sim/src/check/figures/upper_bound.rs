@@ -1,10 +1,11 @@
 //! Checks that the limiter does not overstate the remaining quota of an account that other programs also use.
 //!
-//! For example, if the vendor reports that 2 calls remain, the next grant should show at most 1 as available, plus the calls
-//! that have left the window since. The limiter may ignore one such report, but not two in a row.
+//! For example, if the vendor reports that 2 calls remain, the next grant should show at most 1 as available,
+//! plus the calls that have left the window since. The limiter may ignore one such report, but not two in a
+//! row.
 //!
-//! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit named `WINDOW`.
-//! A report is *prompt* if it arrives within an eighth of the period after its grant.
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit
+//! named `WINDOW`. A report is *prompt* if it arrives within an eighth of the period after its grant.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +94,8 @@ impl<'a> Adoption<'a> {
         }
     }
 
-    /// Keeps the report for the next grant, if it comes promptly, with the release of the newest reported permit.
+    /// Keeps the report for the next grant, if it comes promptly, with the release of the newest reported
+    /// permit.
     fn record_report(&mut self, permit: PermitId, report: QuotaReport<'a>, period: Nanos) {
         let now = report.step.now.cluster;
         self.first_report_at.get_or_insert(now);
@@ -119,7 +121,8 @@ struct QuotaReport<'a> {
 }
 
 impl QuotaReport<'_> {
-    /// Returns the weight of our own calls that this report may include, but that may have left the window by `now`.
+    /// Returns the weight of our own calls that this report may include, but that may have left the window by
+    /// `now`.
     fn quota_freed_by(
         &self,
         now: ClusterTime,

@@ -4,8 +4,8 @@
 //! expire at any time after its holder expects it to. An operation with an unknown outcome may take effect at
 //! any time after its invocation, or never. An undelivered grant may be given back.
 //!
-//! Each operation becomes zero or more `Interval`s: an effect on the slots, and the time span in which it can have happened.
-//! `Search` then looks for an order of these effects that the model allows.
+//! Each operation becomes zero or more `Interval`s: an effect on the slots, and the time span in which it can
+//! have happened. `Search` then looks for an order of these effects that the model allows.
 //!
 //! A replay is the answer to a retried request: it repeats the grant of an earlier attempt.
 //!
@@ -81,7 +81,8 @@ fn operations_on<'a>(name: &ResourceName, operations: &'a [Operation<'a>]) -> Ve
     operations.iter().filter(uses_resource).collect()
 }
 
-/// Whether the operation was granted a permit of the resource or, if no grant is known, would have accepted one.
+/// Whether the operation was granted a permit of the resource or, if no grant is known, would have accepted
+/// one.
 fn acquires_resource(operation: &Operation, name: &ResourceName) -> bool {
     match &operation.call.command {
         Command::Acquire(acquire) => match grant(operation) {

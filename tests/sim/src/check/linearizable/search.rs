@@ -1,8 +1,9 @@
-//! Searches depth-first for a sequential order of concurrent operations on slots that explains all their replies.
+//! Searches depth-first for a sequential order of concurrent operations on slots that explains all their
+//! replies.
 //!
-//! A *configuration* is the set of operations that are done. It determines which slots are held, so the search visits each
-//! configuration only once. The algorithm is from Wing and Gong ("Testing and verifying concurrent objects", 1993) and Lowe
-//! ("Testing for linearizability", 2017).
+//! A *configuration* is the set of operations that are done. It determines which slots are held, so the
+//! search visits each configuration only once. The algorithm is from Wing and Gong ("Testing and verifying
+//! concurrent objects", 1993) and Lowe ("Testing for linearizability", 2017).
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -40,7 +41,8 @@ pub(super) struct Interval {
 pub(super) enum SearchResult {
     /// A valid order exists.
     Linearizable,
-    /// No order exists. `blocked_operations` lists the operations that could not extend the longest valid prefix.
+    /// No order exists. `blocked_operations` lists the operations that could not extend the longest valid
+    /// prefix.
     NotLinearizable { blocked_operations: Vec<OpId> },
     /// There are too many configurations.
     GaveUp,
@@ -116,7 +118,8 @@ impl Search {
         self.intervals.iter().zip(&self.done).all(|(interval, done)| *done || interval.to.is_none())
     }
 
-    /// Returns the operations that can come next, with the earliest reply last. Records a dead end if there are none.
+    /// Returns the operations that can come next, with the earliest reply last. Records a dead end if there
+    /// are none.
     fn explore(&mut self) -> Vec<usize> {
         let candidates = self.invoked_by_next_reply();
         let mut choices: Vec<_> =
@@ -128,7 +131,8 @@ impl Search {
         choices
     }
 
-    /// The remaining operations that began no later than the earliest remaining reply. All others must come after that reply.
+    /// The remaining operations that began no later than the earliest remaining reply. All others must come
+    /// after that reply.
     fn invoked_by_next_reply(&self) -> Vec<usize> {
         let remaining = || (0..self.intervals.len()).filter(|index| !self.done[*index]);
         let earliest_reply =

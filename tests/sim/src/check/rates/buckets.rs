@@ -1,7 +1,8 @@
 //! Models of token buckets and leaky buckets, written from their documentation.
 //!
-//! To avoid fractions, a *scaled* amount is multiplied by the bucket's period in nanoseconds. A bucket that gains 2 tokens
-//! per period thus gains exactly 2 scaled units per nanosecond. `grant` returns an error if the grant exceeds the limit.
+//! To avoid fractions, a *scaled* amount is multiplied by the bucket's period in nanoseconds. A bucket that
+//! gains 2 tokens per period thus gains exactly 2 scaled units per nanosecond. `grant` returns an error if
+//! the grant exceeds the limit.
 
 use tollgate_limiter::{ClusterTime, LeakyBucket, TokenBucket};
 

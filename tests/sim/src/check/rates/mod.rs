@@ -1,9 +1,9 @@
-//! Checks guarantee S1, that no rate limit is exceeded in any interval. It replays the log's grants in cluster time against a
-//! simple model of each limit.
+//! Checks guarantee S1, that no rate limit is exceeded in any interval. It replays the log's grants in
+//! cluster time against a simple model of each limit.
 //!
 //! The model debits each permit's [final weight](Settlements::final_weight), as if refunds were known in
-//! advance, and ignores debts (costs that turned out higher). It is therefore never stricter than the guarantee. When a
-//! definition changes, each limit keeps its state by name.
+//! advance, and ignores debts (costs that turned out higher). It is therefore never stricter than the
+//! guarantee. When a definition changes, each limit keeps its state by name.
 //!
 //! The checker also detects debits without a grant: a bucket that had no refunds or debts must report exactly
 //! the model's level.
@@ -35,8 +35,8 @@ use crate::history::History;
 /// A counter, and its last grant.
 struct Counter<'a> {
     model: Model,
-    /// Whether the model must match the limiter's level exactly. Corrected costs and changed definitions, for example, rule
-    /// that out.
+    /// Whether the model must match the limiter's level exactly. Corrected costs and changed definitions, for
+    /// example, rule that out.
     is_exact: bool,
     last_grant: Step<'a>,
 }
@@ -80,8 +80,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             let rate_limit = RateLimit { kind: &limit.kind, tolerance };
             let id = (target.resource, &limit.name, scope_value);
 
-            // A new model starts full. The limiter's bucket may hold less if its capacity was raised, or if it withholds the
-            // refill of the dispatch tolerance.
+            // A new model starts full. The limiter's bucket may hold less if its capacity was raised, or if
+            // it withholds the refill of the dispatch tolerance.
             let is_exact = !redefined.contains(&resource.name) && resource.dispatch_tolerance.is_zero();
             let new_counter =
                 || Counter { model: Model::new(rate_limit, step.now), is_exact, last_grant: step };
@@ -109,8 +109,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 /// Returns the dispatch tolerance that the model applies to a grant.
 fn effective_tolerance(resource: &Resource, limit: &Limit, log_version: LogVersion) -> Nanos {
     match &limit.kind {
-        // Ignore the tolerance, because these log versions count a call until one period after its end. The `vendors`
-        // checker verifies that the call was within the limit when it reached the vendor.
+        // Ignore the tolerance, because these log versions count a call until one period after its end. The
+        // `vendors` checker verifies that the call was within the limit when it reached the vendor.
         LimitKind::SlidingWindow(_) if log_version >= LogVersion::CALLS_COUNT_FROM_THEIR_END => Nanos::ZERO,
         _ => resource.dispatch_tolerance,
     }
@@ -170,8 +170,8 @@ fn apply_change<'a>(
 }
 
 impl Counter<'_> {
-    /// Checks that the grant reports as many remaining tokens as the model has. Applies only to exactly modelled token
-    /// buckets.
+    /// Checks that the grant reports as many remaining tokens as the model has. Applies only to exactly
+    /// modelled token buckets.
     fn check_reported_level(
         &self,
         rate_limit: RateLimit,

@@ -182,8 +182,8 @@ fn changing_the_alignment_of_a_fixed_window_starts_a_new_window() {
 
 #[test]
 fn a_call_reported_as_unsent_before_its_window_closes_does_not_set_the_window_start() {
-    // If the call at 0 ms is reported as unsent before its window closes at 1,000 ms, the window opens at 900 ms instead.
-    // The grant of 2 at 1,000 ms then overfills it.
+    // If the call at 0 ms is reported as unsent before its window closes at 1,000 ms, the window opens at 900
+    // ms instead. The grant of 2 at 1,000 ms then overfills it.
     for (reported_ms, is_valid) in [(950, false), (1_050, true)] {
         let mut run = with_grants(window(Anchor::FirstRequest), &[cost_at_ms(1, 0), cost_at_ms(1, 900)]);
         let unsent = release_with_outcome(1, CallOutcome::NotSent, None);

@@ -1,7 +1,8 @@
 //! Models of fixed and sliding windows that count calls as a vendor does, by arrival time.
 //!
-//! A call arrives at most `tolerance` after its grant. `grant` returns an error if the grant exceeds the limit, which a
-//! grant of weight 0 never does. The *weight* is the amount that a grant debits from the limit.
+//! A call arrives at most `tolerance` after its grant. `grant` returns an error if the grant exceeds the
+//! limit, which a grant of weight 0 never does. The *weight* is the amount that a grant debits from the
+//! limit.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +87,8 @@ impl FirstRequestWindowModel {
         }
     }
 
-    /// Records a grant whose call was not sent. It opens a window only if that is reported after the window would have closed.
+    /// Records a grant whose call was not sent. It opens a window only if that is reported after the window
+    /// would have closed.
     pub(super) fn record_unsent(
         &mut self,
         window: &FixedWindow,
@@ -99,7 +101,8 @@ impl FirstRequestWindowModel {
         }
     }
 
-    /// Applies a new definition. A new period discards the open window, because the vendor may have closed it already.
+    /// Applies a new definition. A new period discards the open window, because the vendor may have closed it
+    /// already.
     pub(super) fn redefine(&mut self, old: &FixedWindow, new: &FixedWindow) {
         if old.period != new.period {
             *self = FirstRequestWindowModel::default();

@@ -1,7 +1,8 @@
 //! Checks that the log justifies each request that was denied as paused or paced (slowed to a reduced rate).
 //!
-//! This is part of guarantee S13 in `docs/reference/guarantees.md`: a vendor's refusal delays only the calls that it concerns.
-//! The check collects two kinds of reason from the log, and looks for a matching reason for each denial:
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`: a vendor's refusal delays only the calls
+//! that it concerns. The check collects two kinds of reason from the log, and looks for a matching reason for
+//! each denial:
 //!
 //! * A restriction, which the leader has inferred from failed calls.
 //! * A wait that the vendor requested, as with `Retry-After`.
@@ -49,7 +50,8 @@ struct Justification {
 }
 
 impl Justification {
-    /// Whether any node had applied the reason's entry by `real_time`. `applied_at` has that time for each log index.
+    /// Whether any node had applied the reason's entry by `real_time`. `applied_at` has that time for each
+    /// log index.
     fn has_begun_by(&self, real_time: Nanos, applied_at: &BTreeMap<u64, Nanos>) -> bool {
         applied_at[&self.index] <= real_time
     }
@@ -116,8 +118,8 @@ pub(super) fn check(
     }
 }
 
-/// Whether the throttling may stem from a refusal before the upgrade. A pause from an older log version, and the gradual recovery
-/// after it, continue without a reason in the newer entries.
+/// Whether the throttling may stem from a refusal before the upgrade. A pause from an older log version, and
+/// the gradual recovery after it, continue without a reason in the newer entries.
 fn may_predate_upgrade(log: &CallLog, key: &Label, throttling: Throttling, upgrade_index: u64) -> bool {
     throttling != Throttling::Paced(PaceCause::Refusals)
         && log
@@ -131,8 +133,8 @@ fn justifications_from_restrictions(timeline: &Timeline) -> Vec<Justification> {
         let throttling = match logged.restrict.restriction {
             Restriction::Pause(_) => Throttling::Paused,
             Restriction::Rate(_) => Throttling::Paced(PaceCause::Refusals),
-            // Neither pauses or paces a request. `Slots` lowers a concurrency limit, and `OwnWaits` says that a vendor's wait
-            // concerns only the refused call.
+            // Neither pauses or paces a request. `Slots` lowers a concurrency limit, and `OwnWaits` says that
+            // a vendor's wait concerns only the refused call.
             Restriction::Slots(_) | Restriction::OwnWaits | Restriction::Tolerance(_) => continue,
         };
         let calls = logged.restrict.calls.clone();
@@ -148,8 +150,9 @@ fn justifications_from_restrictions(timeline: &Timeline) -> Vec<Justification> {
     justifications
 }
 
-/// A wait counts if it answers a first attempt, or if it names the calls that it concerns. A call that is refused again may have
-/// a problem of its own, such as a locked record, so its retries must not keep pausing other calls.
+/// A wait counts if it answers a first attempt, or if it names the calls that it concerns. A call that is
+/// refused again may have a problem of its own, such as a locked record, so its retries must not keep pausing
+/// other calls.
 fn justifications_from_waits(log: &CallLog, timeline: &Timeline) -> Vec<Justification> {
     let mut justifications = Vec::new();
     let with_explicit_scope = log.refusals().filter(|refusal| refusal.answer.concerns.is_some());
@@ -208,8 +211,9 @@ fn is_retry(response: &Response, earlier_responses: &[&Response]) -> bool {
     })
 }
 
-/// The oldest state from which a node can have denied the request: its state when the request arrived. A leader that has lost
-/// its quorum stays in that state, so it may still enforce a reason that has ended on other nodes.
+/// The oldest state from which a node can have denied the request: its state when the request arrived. A
+/// leader that has lost its quorum stays in that state, so it may still enforce a reason that has ended on
+/// other nodes.
 fn oldest_state_at_arrival(history: &History, operation: &Operation) -> NodeState {
     let state_at_arrival = |&(at, node): &(Nanos, _)| {
         let before = &history.applied[..history.applied.partition_point(|applied| applied.at < at)];

@@ -1,6 +1,6 @@
-//! Checks that enough vendor calls had failed to justify each restriction. A call
-//! counts as evidence only if the restriction covers it, and it was granted after an operator last edited or resumed the
-//! resource. The time since then is the restriction's *epoch*, and the calls that it covers are its *group*.
+//! Checks that enough vendor calls had failed to justify each restriction. A call counts as evidence only if
+//! the restriction covers it, and it was granted after an operator last edited or resumed the resource. The
+//! time since then is the restriction's *epoch*, and the calls that it covers are its *group*.
 //!
 //! This is part of the guarantee S13 in `docs/reference/guarantees.md`.
 
@@ -20,10 +20,12 @@ use crate::{
     history::History,
 };
 
-/// A pause needs this many different failed calls. A pause of more than one endpoint also needs this many endpoints.
+/// A pause needs this many different failed calls. A pause of more than one endpoint also needs this many
+/// endpoints.
 const FAILED_MIN: usize = 3;
 
-/// A reduction of the rate or slots needs this many different refused calls before an accepted call, and as many after it.
+/// A reduction of the rate or slots needs this many different refused calls before an accepted call, and as
+/// many after it.
 const REFUSED_MIN: usize = 2;
 
 /// The outcome of a call, from a release or a report.
@@ -83,7 +85,8 @@ fn count_replacement(
     verdict.count("S13 restrictions lifted", u64::from(restrict.until <= step.now.cluster));
 }
 
-/// Checks that the restriction is justified. `earlier` lists the preceding restrictions of the same kind, group and epoch.
+/// Checks that the restriction is justified. `earlier` lists the preceding restrictions of the same kind,
+/// group and epoch.
 fn check_restriction(
     logged: &LoggedRestriction,
     earlier: &[&LoggedRestriction],
@@ -108,8 +111,8 @@ fn check_restriction(
         Restriction::Pause(_) => check_pause(logged, &evidence(), verdict),
         Restriction::Rate(rate) if rate.rate < rate.estimate => check_spacing(rate, &evidence(), verdict),
         Restriction::Rate(_) | Restriction::Slots(_) => {
-            // Relaxing or extending the last reduction keeps its decision time, and needs no new evidence. If there is no
-            // earlier reduction, time zero takes its place.
+            // Relaxing or extending the last reduction keeps its decision time, and needs no new evidence. If
+            // there is no earlier reduction, time zero takes its place.
             let last_reduction = earlier.last().copied().map(decided_at).unwrap_or_default();
             let is_new_reduction = last_reduction != decided_at(logged);
             if is_new_reduction && !evidence().has_refusals_around_an_accepted_call(last_reduction) {
@@ -145,7 +148,8 @@ fn check_pause(
     if count_distinct_calls(&failed) < FAILED_MIN {
         return Err("calls are paused before three different calls have failed in a row");
     }
-    // Pausing a whole key needs several failed endpoints, unless a failed call has no endpoint that could be paused instead.
+    // Pausing a whole key needs several failed endpoints, unless a failed call has no endpoint that could be
+    // paused instead.
     let endpoints: BTreeSet<_> = failed.iter().map(|report| report.endpoint()).collect();
     let pauses_only_some_calls = logged.restrict.calls.is_narrow();
     let has_call_without_endpoint = endpoints.contains(&Label::default());
@@ -159,8 +163,8 @@ fn check_pause(
     Ok(())
 }
 
-/// Checks that a reduction lowers the rate or slots by at most a third, unless it undoes an increase. `earlier` lists the
-/// preceding restrictions.
+/// Checks that a reduction lowers the rate or slots by at most a third, unless it undoes an increase.
+/// `earlier` lists the preceding restrictions.
 fn check_reduction_size(
     logged: &LoggedRestriction,
     earlier: &[&LoggedRestriction],
@@ -212,8 +216,8 @@ fn capacity(logged: &LoggedRestriction) -> Capacity {
     }
 }
 
-/// When the leader decided on the restriction, which is when the last failure behind it was reported. A command that only
-/// relaxes or extends a reduction keeps this time, so equal times mean the same decision.
+/// When the leader decided on the restriction, which is when the last failure behind it was reported. A
+/// command that only relaxes or extends a reduction keeps this time, so equal times mean the same decision.
 fn decided_at(logged: &LoggedRestriction) -> ClusterTime {
     let now = logged.step.now.cluster;
     match &logged.restrict.restriction {
@@ -289,8 +293,8 @@ impl<'a> Evidence<'a> {
             .collect()
     }
 
-    /// Whether the vendor has refused calls, then accepted a call, and then refused calls again. The accepted call must also follow
-    /// the last reduction.
+    /// Whether the vendor has refused calls, then accepted a call, and then refused calls again. The accepted
+    /// call must also follow the last reduction.
     fn has_refusals_around_an_accepted_call(&self, last_reduction: ClusterTime) -> bool {
         let mut refused = self.reports.clone();
         refused.retain(|report| report.outcome == CallOutcome::Throttled);
@@ -308,8 +312,9 @@ impl<'a> Evidence<'a> {
         count_distinct_calls(&refused) >= REFUSED_MIN
     }
 
-    /// The times of the calls that may count as accepted. Callers need not report successes, so a call without an outcome counts.
-    /// A success that is reported after the release counts from its report, because the cluster has forgotten the grant.
+    /// The times of the calls that may count as accepted. Callers need not report successes, so a call
+    /// without an outcome counts. A success that is reported after the release counts from its report,
+    /// because the cluster has forgotten the grant.
     fn accepted_times(&self) -> impl Iterator<Item = ClusterTime> {
         let not_served =
             self.reports.iter().filter(|report| !report.is_served() && report.at < self.decided_at);

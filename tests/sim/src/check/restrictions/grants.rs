@@ -1,7 +1,8 @@
-//! Checks that no grant violates a pause, a reduced rate, reduced slots, or the wait that the vendor has stated for a first attempt.
+//! Checks that no grant violates a pause, a reduced rate, reduced slots, or the wait that the vendor has
+//! stated for a first attempt.
 //!
-//! Violations are reported under the property code `S13`. The checks compare two views of the Raft log: the `CallLog` has the
-//! grants and the vendor's responses, and the `Timeline` has the restrictions.
+//! Violations are reported under the property code `S13`. The checks compare two views of the Raft log: the
+//! `CallLog` has the grants and the vendor's responses, and the `Timeline` has the restrictions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +49,8 @@ fn check_requested_waits(history: &History, log: &CallLog, timeline: &Timeline, 
     let timed_out = first_timeouts(history);
     let mut refused_calls = BTreeSet::new();
     for refusal in log.refusals() {
-        // A request with a call id is a retry. But a retry may omit the id, so also look for an earlier failure of the call.
+        // A request with a call id is a retry. But a retry may omit the id, so also look for an earlier
+        // failure of the call.
         let has_timed_out = timed_out
             .get(&refusal.call_id)
             .is_some_and(|log_position| *log_position < refusal.step.log_position);
@@ -95,7 +97,8 @@ fn check_pause(logged: &LoggedRestriction, log: &CallLog, verdict: &mut Verdict)
     }
 }
 
-/// Each grant delays the next one by its cost at the reduced rate. A call that is never sent gives that time back.
+/// Each grant delays the next one by its cost at the reduced rate. A call that is never sent gives that time
+/// back.
 fn check_rates(history: &History, log: &CallLog, timeline: &Timeline, verdict: &mut Verdict) {
     let calls: BTreeMap<PermitId, &GrantedCall> = log.calls.iter().map(|call| (call.permit, call)).collect();
     let mut next_grant_due = BTreeMap::<&CallScope, ClusterTime>::new();
@@ -136,7 +139,8 @@ fn reduced_rates<'a>(timeline: &Timeline<'a>, step: &Step) -> BTreeMap<&'a CallS
     rates
 }
 
-/// Checks that each grant reports the number of slots that the restrictions allow, and that one of these slots was free.
+/// Checks that each grant reports the number of slots that the restrictions allow, and that one of these
+/// slots was free.
 fn check_slots(history: &History, resource: &ResourceName, timeline: &Timeline, verdict: &mut Verdict) {
     let definition = first_definition(history, resource);
     let Some((_, concurrency)) = definition.and_then(only_concurrency_limit) else { return };
@@ -176,10 +180,11 @@ fn usable_slots(defined_slots: u32, timeline: &Timeline, step: &Step) -> u64 {
     usable
 }
 
-/// Checks that no call of the affected group is granted during the wait that the vendor requested, as with `Retry-After`.
+/// Checks that no call of the affected group is granted during the wait that the vendor requested, as with
+/// `Retry-After`.
 ///
-/// The wait ends early when an operator resumes the resource, or when the leader finds that such waits concern only the
-/// refused call (`OwnWaits`).
+/// The wait ends early when an operator resumes the resource, or when the leader finds that such waits
+/// concern only the refused call (`OwnWaits`).
 fn check_requested_wait(refusal: &Response, log: &CallLog, timeline: &Timeline, verdict: &mut Verdict) {
     let Some(wait) = refusal.wait() else { return };
     let paused_calls = refusal.paused_calls();

@@ -1,4 +1,5 @@
-//! Tests the checker of guarantee S13 on handwritten histories. A restriction must follow from the vendor's refusals, and grants must obey it. A *probe* is a call that tests whether a pause can end.
+//! Tests the checker of guarantee S13 on handwritten histories. A restriction must follow from the vendor's
+//! refusals, and grants must obey it. A *probe* is a call that tests whether a pause can end.
 
 use tollgate_limiter::*;
 
@@ -6,7 +7,8 @@ use self::Outcome::{RefusedCall, Served};
 use super::{super::history_builder::*, check};
 use crate::history::{Call, Reply};
 
-/// An epoch counts a resource's edits and resumes. A restriction takes effect only in the epoch that it names.
+/// An epoch counts a resource's edits and resumes. A restriction takes effect only in the epoch that it
+/// names.
 const FIRST_EPOCH: Epoch = Epoch { generation: 1, resumes: 0 };
 
 /// Rates are in millionths of a cost unit per second.
@@ -261,7 +263,8 @@ fn one_reduction_may_lower_the_rate_or_slots_by_at_most_a_third() {
 
 #[test]
 fn the_rate_may_drop_by_more_than_a_third_only_to_undo_an_increase() {
-    // The rate falls to 10 and to 7, and rises to 12. It may then return to 7, although two thirds of 12 are 8.
+    // The rate falls to 10 and to 7, and rises to 12. It may then return to 7, although two thirds of 12
+    // are 8.
     for (calls, is_valid) in [(7, true), (6, false)] {
         let run = with_evidence_of_a_limit()
             .reduce_rate_to(10)

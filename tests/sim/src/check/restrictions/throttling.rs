@@ -1,6 +1,7 @@
 //! Computes how recently calls were paused or slowed before each grant.
 //!
-//! The `turns` checker needs this time, because retries and new calls may overtake each other during throttling.
+//! The `turns` checker needs this time, because retries and new calls may overtake each other during
+//! throttling.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +16,17 @@ use crate::{
     history::History,
 };
 
-/// Returns, for each permit, the time from the end of the last throttling to the grant. Throttling is a pause, a reduced rate,
-/// or a wait that the vendor requested.
+/// Returns, for each permit, the time from the end of the last throttling to the grant. Throttling is a
+/// pause, a reduced rate, or a wait that the vendor requested.
 ///
-/// The time is zero if the leader chose the permit during throttling, even if it had already proposed to end the throttling.
+/// The time is zero if the leader chose the permit during throttling, even if it had already proposed to end
+/// the throttling.
 pub(in crate::check) fn time_since_throttling(history: &History) -> BTreeMap<PermitId, Nanos> {
     // Only runs with a simulated vendor have an account.
     let Some((resource, _)) = &history.account else { return BTreeMap::new() };
     let log = CallLog::from_history(history, resource);
-    // Discard the verdict, because the `restrictions` checker builds the same timeline and reports its violations.
+    // Discard the verdict, because the `restrictions` checker builds the same timeline and reports its
+    // violations.
     let mut pauses_and_rates =
         Timeline::from_history(history, resource, &mut Verdict::default()).restrictions;
     pauses_and_rates.retain(|candidate| {
@@ -42,7 +45,8 @@ pub(in crate::check) fn time_since_throttling(history: &History) -> BTreeMap<Per
     times
 }
 
-/// Returns when each restriction before this grant ends, as far as the leader knew. `stamps` has the time of each log index.
+/// Returns when each restriction before this grant ends, as far as the leader knew. `stamps` has the time of
+/// each log index.
 fn ends_of_earlier_restrictions(
     history: &History,
     restrictions: &[LoggedRestriction],

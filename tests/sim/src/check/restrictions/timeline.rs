@@ -1,7 +1,9 @@
-//! Derives from the log when each restriction (a pause, a lower rate or fewer slots) was in force, and which calls it covered.
+//! Derives from the log when each restriction (a pause, a lower rate or fewer slots) was in force, and which
+//! calls it covered.
 //!
-//! A restriction ends when it expires, when the leader replaces it, or when an operator edits or resumes the resource. Such an
-//! edit or resume begins a new *epoch*. Guarantee S13 says, among other things, that no restriction outlives its epoch.
+//! A restriction ends when it expires, when the leader replaces it, or when an operator edits or resumes the
+//! resource. Such an edit or resume begins a new *epoch*. Guarantee S13 says, among other things, that no
+//! restriction outlives its epoch.
 
 use std::mem::discriminant;
 
@@ -40,7 +42,8 @@ pub(super) struct Timeline<'a> {
 }
 
 impl<'a> Timeline<'a> {
-    /// Reads the timeline from the log, and checks that a restriction is accepted only in the epoch that it names.
+    /// Reads the timeline from the log, and checks that a restriction is accepted only in the epoch that it
+    /// names.
     ///
     /// Every resume ends all restrictions, because the simulated operator resumes all keys at once.
     pub fn from_history(

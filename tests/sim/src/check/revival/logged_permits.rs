@@ -19,7 +19,8 @@ use crate::{
 /// The state of a permit according to the log.
 struct PermitState<'a> {
     resource: &'a ResourceName,
-    /// `None` for a permit without slots, which has no lease. The limiter may forget such a permit after a while.
+    /// `None` for a permit without slots, which has no lease. The limiter may forget such a permit after a
+    /// while.
     lease_end: Option<ClusterTime>,
     /// The step that released the permit or deleted its resource.
     ended_by: Option<Step<'a>>,
@@ -62,7 +63,8 @@ pub(super) fn check_log(history: &History, verdict: &mut Verdict) {
     }
 }
 
-/// Checks that the step succeeds only for a live permit, and updates the permit's state, which is `None` if it was never granted.
+/// Checks that the step succeeds only for a live permit, and updates the permit's state, which is `None` if
+/// it was never granted.
 fn check_and_apply_use<'a>(
     permit: PermitId,
     state: Option<&mut PermitState<'a>>,

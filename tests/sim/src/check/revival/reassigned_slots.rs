@@ -1,6 +1,7 @@
 //! Checks from the clients' replies that a permit has ended once its slot has a new holder.
 //!
-//! A slot's *generation* increases with each new holder. Violations are reported under the property code `S6`.
+//! A slot's *generation* increases with each new holder. Violations are reported under the property code
+//! `S6`.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ type SlotId<'a> = (&'a ResourceName, &'a LimitName, Label, u32);
 /// Checks that a permit cannot be renewed or released once another client has received its slot with a later
 /// generation.
 ///
-/// This checks lease expiry without a clock. Workers whose heartbeats stopped are exempt, because their permits
-/// outlive their slots.
+/// This checks lease expiry without a clock. Workers whose heartbeats stopped are exempt, because their
+/// permits outlive their slots.
 pub(super) fn check_use_after_slot_is_reassigned(
     history: &History,
     operations: &[Operation],
@@ -91,8 +92,8 @@ impl<'a> SlotHolders<'a> {
     }
 }
 
-/// The slots of a grant, with their generations. Skips shadow limits, which are not enforced, and limits that count a slot only
-/// after a delay.
+/// The slots of a grant, with their generations. Skips shadow limits, which are not enforced, and limits that
+/// count a slot only after a delay.
 fn slots_of<'a>(
     resource: &'a Resource,
     target: &Target<'a>,

@@ -6,12 +6,14 @@
 //!
 //! A request with a call id is a *retry* of a failed vendor call. Overtaking is allowed in these cases:
 //!
-//! * The overtaking request waited while calls were paused or slowed, and either request is a retry. Retries then have a
-//!   queue of their own.
-//! * The overtaken request is a retry, and two earlier attempts of its call got no response and may still hold slots.
+//! * The overtaking request waited while calls were paused or slowed, and either request is a retry. Retries
+//!   then have a queue of their own.
+//! * The overtaken request is a retry, and two earlier attempts of its call got no response and may still
+//!   hold slots.
 //! * The overtaken request's worker stopped sending heartbeats while it waited.
 //! * The overtaking request has aged, and may pass higher priorities.
-//! * Both requests have low priority, and the overtaking request has skipped its turn at a window because its wait has ended.
+//! * Both requests have low priority, and the overtaking request has skipped its turn at a window because its
+//!   wait has ended.
 //!
 //! `docs/reference/guarantees.md` defines S10.
 
@@ -120,7 +122,8 @@ impl<'a> LoggedGrants<'a> {
     }
 }
 
-/// Groups the first attempts of requests by their counters and node. Queue order is checked only within a group.
+/// Groups the first attempts of requests by their counters and node. Queue order is checked only within a
+/// group.
 fn arrivals_by_queue<'a>(
     operations: &'a [Operation<'a>],
     grant_entries: &BTreeMap<PermitId, GrantEntry>,
@@ -222,7 +225,8 @@ impl<'a> QueueOrderChecker<'a> {
         }
     }
 
-    /// Whether `winner` may pass `other` whatever their ranks, because `other` does not wait or an exception applies.
+    /// Whether `winner` may pass `other` whatever their ranks, because `other` does not wait or an exception
+    /// applies.
     fn may_be_overtaken(&self, other: &Arrival, winner: &Arrival, waited_during_throttling: bool) -> bool {
         let is_excused_by_retry_rules = match other.acquire.call_id {
             Some(call) => waited_during_throttling || self.unanswered_twice.contains(&call),
@@ -256,7 +260,8 @@ impl<'a> QueueOrderChecker<'a> {
         let Some(proposal) = self.proposals.get(&grant_entry.index) else {
             return other.at < winner.at;
         };
-        // Skip entries that were proposed at the same instant, because the leader handled no new requests between them.
+        // Skip entries that were proposed at the same instant, because the leader handled no new requests
+        // between them.
         let previous_entry =
             self.proposals.range(..grant_entry.index).rfind(|(_, earlier)| earlier.at != proposal.at);
         let arrived_before_previous_entry = previous_entry
@@ -265,7 +270,8 @@ impl<'a> QueueOrderChecker<'a> {
             && !self.was_in_pending_entry(other, proposal.at)
     }
 
-    /// Whether the request was in an entry that was proposed but not yet applied at `at`, and that then denied it.
+    /// Whether the request was in an entry that was proposed but not yet applied at `at`, and that then
+    /// denied it.
     fn was_in_pending_entry(&self, arrival: &Arrival, at: Nanos) -> bool {
         for applied in &self.history.applied {
             if applied.node != arrival.node || applied.at < at {

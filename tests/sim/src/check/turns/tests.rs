@@ -1,5 +1,5 @@
-//! Tests the check of guarantee S10 on handwritten histories: a consumer's requests are served by priority, then by arrival, and
-//! a request that has left the queue is not proposed.
+//! Tests the check of guarantee S10 on handwritten histories: a consumer's requests are served by priority,
+//! then by arrival, and a request that has left the queue is not proposed.
 //!
 //! `permit_with_slot(1, 0)` is a grant of permit 1 with slot 0.
 
@@ -57,7 +57,8 @@ fn pause_until_ms(pause_end_ms: u64) -> Command {
     Command::from(restrict)
 }
 
-/// Two requests that arrive one after the other; the second is granted first. The first may wait for `max_wait`.
+/// Two requests that arrive one after the other; the second is granted first. The first may wait for
+/// `max_wait`.
 fn overtaking(first: Priority, max_wait: Nanos, second: Priority) -> HistoryBuilder {
     let mut run = HistoryBuilder::new(resource_with_slots(2));
     let a = waiting_call("a", first);
@@ -106,7 +107,8 @@ fn granting_a_low_priority_request_while_a_high_priority_request_is_queued_is_a_
         let b = waiting_call("b", Priority::High);
         let low = arrive_at_ms(&mut run, 5, a.clone());
         let high = arrive_at_ms(&mut run, 10, b.clone());
-        // The leader has certainly queued "b" only if it built this unrelated entry after "b" arrived at 10 ms.
+        // The leader has certainly queued "b" only if it built this unrelated entry after "b" arrived at 10
+        // ms.
         propose_and_apply_ms(&mut run, previous_entry_ms..12, release_permit(9), released());
         propose_and_apply_ms(&mut run, 13..20, a.command, permit_with_slot(1, 0));
         propose_and_apply_ms(&mut run, 26..30, b.command, permit_with_slot(2, 1));

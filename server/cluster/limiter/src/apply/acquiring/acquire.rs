@@ -1,5 +1,5 @@
-//! Handles a request for a permit in two steps. `decide` reads the state and returns a [`Decision`]. `acquire` then applies that
-//! decision, and for a grant calls `grant.rs` to debit the limits.
+//! Handles a request for a permit in two steps. `decide` reads the state and returns a [`Decision`].
+//! `acquire` then applies that decision, and for a grant calls `grant.rs` to debit the limits.
 
 use std::{borrow::Cow, ops::RangeInclusive};
 
@@ -30,8 +30,8 @@ pub(crate) enum Decision {
     Grant,
 }
 
-/// The resource, key and amounts that a grant will debit. It is an out parameter rather than a part of [`Decision`], to avoid
-/// moving it from function to function.
+/// The resource, key and amounts that a grant will debit. It is an out parameter rather than a part of
+/// [`Decision`], to avoid moving it from function to function.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// The index of the alternative resource that grants the request.
@@ -44,8 +44,8 @@ pub(crate) struct Plan {
 }
 
 impl Limiter {
-    /// Removes the request's endpoint if the log version predates endpoints, because some nodes of the cluster may not know that
-    /// field yet.
+    /// Removes the request's endpoint if the log version predates endpoints, because some nodes of the
+    /// cluster may not know that field yet.
     pub(crate) fn without_unsupported_fields<'a>(&self, acquire: &'a Acquire) -> Cow<'a, Acquire> {
         if self.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST {
             Cow::Borrowed(acquire)
@@ -54,7 +54,8 @@ impl Limiter {
         }
     }
 
-    /// Decides and applies the request, considering only the alternative resources whose indexes are in `among`.
+    /// Decides and applies the request, considering only the alternative resources whose indexes are in
+    /// `among`.
     pub(crate) fn acquire(&mut self, acquire: &Acquire, among: RangeInclusive<u32>) -> CommandResult {
         let mut plan = Plan::default();
         match self.decide(acquire, among.clone(), self.now, &mut plan)? {
@@ -88,23 +89,28 @@ impl Limiter {
             return result;
         }
 
-        // The grant failed because a limit has too many counters (one per key, consumer or subject), or because there are too
-        // many leases. The earlier decision does not check these bounds. If no other alternative grants, report this first error.
+        // The grant failed because a limit has too many counters (one per key, consumer or subject), or
+        // because there are too many leases. The earlier decision does not check these bounds. If no other
+        // alternative grants, report this first error.
         match self.acquire(acquire, remaining_alternatives) {
             granted @ Ok(CommandOutcome::Granted(_)) => granted,
             _ => result,
         }
     }
 
-    /// Implements [`Limiter::refuse`]: returns the denial or error for a request that needs no log entry, or else `None`.
+    /// Implements [`Limiter::refuse`]: returns the denial or error for a request that needs no log entry, or
+    /// else `None`.
     ///
     /// Four outcomes debit nothing, but still need a log entry:
     ///
-    /// * Any outcome for a resource that must first be created from its template, or updated after the template has changed.
-    /// * A retry that gets its earlier permit. Only the log proves that this node still leads and that the lease is still valid.
-    ///   The entry also records that the client has the permit, so that it is not released as undelivered.
+    /// * Any outcome for a resource that must first be created from its template, or updated after the
+    ///   template has changed.
+    /// * A retry that gets its earlier permit. Only the log proves that this node still leads and that the
+    ///   lease is still valid. The entry also records that the client has the permit, so that it is not
+    ///   released as undelivered.
     /// * A cached result, because it may have been invalidated through another leader.
-    /// * An error for too many counters or leases, because only the grant detects it, after dropping idle counters.
+    /// * An error for too many counters or leases, because only the grant detects it, after dropping idle
+    ///   counters.
     pub(crate) fn refuse_acquire(
         &self,
         acquire: &Acquire,
@@ -124,8 +130,8 @@ impl Limiter {
         }
     }
 
-    /// Decides the request. Its request id is checked first, so that a retry gets its permit even if the resource has since been
-    /// changed or deleted.
+    /// Decides the request. Its request id is checked first, so that a retry gets its permit even if the
+    /// resource has since been changed or deleted.
     pub(crate) fn decide(
         &self,
         acquire: &Acquire,
@@ -148,11 +154,13 @@ impl Limiter {
         {
             return Ok(decision);
         }
-        // Deny a retry that must first wait for earlier, unanswered tries of the same call to free their slots.
+        // Deny a retry that must first wait for earlier, unanswered tries of the same call to free their
+        // slots.
         if let Some(wait) = self.retry_waits_for(acquire, now.cluster) {
             return Ok(Decision::Deny(Denial { alternative: *among.start(), ..call_under_way(wait) }));
         }
-        // The outer error means that the request is invalid, and the inner error that no resource can grant it now.
+        // The outer error means that the request is invalid, and the inner error that no resource can grant
+        // it now.
         match self.choose_resource(acquire, among, now, plan)? {
             Ok(()) => Ok(Decision::Grant),
             Err(denial) => Ok(Decision::Deny(denial)),
@@ -189,9 +197,10 @@ impl Limiter {
     }
 }
 
-/// Fills `plan` for the key with the most headroom (the largest unused fraction of its limits) among the keys where the request
-/// fits. The first key in the definition wins a tie. A retry prefers the keys that have not refused its call, and then the key
-/// that refused it longest ago. If the request fits with no key, returns the denial that ends first.
+/// Fills `plan` for the key with the most headroom (the largest unused fraction of its limits) among the keys
+/// where the request fits. The first key in the definition wins a tie. A retry prefers the keys that have not
+/// refused its call, and then the key that refused it longest ago. If the request fits with no key, returns
+/// the denial that ends first.
 pub(crate) fn choose_key(
     state: &ResourceState,
     acquire: &Acquire,
@@ -260,11 +269,11 @@ impl KeyRank {
     }
 }
 
-/// Whether `denial` has an earlier retry time than `other`. A denial without a retry time, which needs an operator, sorts
-/// last.
+/// Whether `denial` has an earlier retry time than `other`. A denial without a retry time, which needs an
+/// operator, sorts last.
 ///
-/// The reason breaks ties. An exhausted limit sorts before a pause, since the pause of another key then makes no difference. A
-/// pause sorts before an unavailable key, because a pause is meant to be temporary.
+/// The reason breaks ties. An exhausted limit sorts before a pause, since the pause of another key then makes
+/// no difference. A pause sorts before an unavailable key, because a pause is meant to be temporary.
 pub(crate) fn is_sooner(denial: &Denial, other: &Denial) -> bool {
     sort_key(denial) < sort_key(other)
 }

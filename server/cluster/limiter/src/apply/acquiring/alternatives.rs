@@ -2,8 +2,8 @@
 //!
 //! The *alternatives* are numbered: 0 is the request's main resource, and its fallback resources begin at 1.
 //!
-//! For each resource, `choose_key` looks for an API key whose limits have room. The result is a `Plan`: the resource, key and
-//! amounts that the grant will debit.
+//! For each resource, `choose_key` looks for an API key whose limits have room. The result is a `Plan`: the
+//! resource, key and amounts that the grant will debit.
 
 use std::ops::RangeInclusive;
 
@@ -20,11 +20,12 @@ use crate::{
 const MAIN_RESOURCE: u32 = 0;
 
 impl Limiter {
-    /// Fills `plan` for the first resource in the range `among` that can grant the request, and returns `Ok(Ok(()))`. If none
-    /// can, returns `Ok(Err(denial))` with the shortest wait; the caller's order breaks ties.
+    /// Fills `plan` for the first resource in the range `among` that can grant the request, and returns
+    /// `Ok(Ok(()))`. If none can, returns `Ok(Err(denial))` with the shortest wait; the caller's order breaks
+    /// ties.
     ///
-    /// The outer error means that the request is invalid. All alternatives are validated first, so that a mistake is reported at
-    /// once and not only when that alternative is needed.
+    /// The outer error means that the request is invalid. All alternatives are validated first, so that a
+    /// mistake is reported at once and not only when that alternative is needed.
     pub(crate) fn choose_resource(
         &self,
         acquire: &Acquire,
@@ -65,12 +66,14 @@ impl Limiter {
                 Err(_) => {}
             }
         }
-        // The range `among` is never empty, and each alternative resource that cannot grant yields a denial, so `soonest` is set.
+        // The range `among` is never empty, and each alternative resource that cannot grant yields a denial,
+        // so `soonest` is set.
         let denial = soonest.ok_or_else(no_such_alternative)?;
         Ok(Err(denial))
     }
 
-    /// Looks up the request's resource, and validates the request against it. `alternative` is only used in errors.
+    /// Looks up the request's resource, and validates the request against it. `alternative` is only used in
+    /// errors.
     pub(crate) fn check_choice(
         &self,
         acquire: &Acquire,
@@ -85,8 +88,8 @@ impl Limiter {
             return Err(CommandError::AlternativeNotFound { position: alternative - 1, resource });
         };
 
-        // Validate against the limits as defined, not as lowered to the amounts that the vendor reports: a request that exceeds
-        // only a lowered limit may fit again later.
+        // Validate against the limits as defined, not as lowered to the amounts that the vendor reports: a
+        // request that exceeds only a lowered limit may fit again later.
         request::check(self.resources.at(position).written_definition(), acquire)
             .map_err(|violation| CommandError::Invalid(violation.of_alternative(alternative)))?;
         Ok(position)

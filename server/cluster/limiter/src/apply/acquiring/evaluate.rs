@@ -15,16 +15,18 @@ use crate::{
     state::{Counters, Gate, LimitState, ResourceState},
 };
 
-/// The maximum number of iterations in the search for a time at which all limits have room. Stopping early can only underestimate
-/// the wait. Two or three iterations usually suffice; more are needed if one window is full whenever another has room.
+/// The maximum number of iterations in the search for a time at which all limits have room. Stopping early
+/// can only underestimate the wait. Two or three iterations usually suffice; more are needed if one window is
+/// full whenever another has room.
 const RETRY_ROUNDS_MAX: usize = 256;
 
-/// The wait for a request that is larger than a whole limit. This happens when the limit was lowered to an amount that the vendor
-/// reported, and lasts until the limit is raised again.
+/// The wait for a request that is larger than a whole limit. This happens when the limit was lowered to an
+/// amount that the vendor reported, and lasts until the limit is raised again.
 const NEVER: Nanos = Nanos::MAX;
 
-/// Sets `fits` on each of `demands`, the amounts that the request needs from its limits. Returns a denial if an enforced limit
-/// has no room, the consumer's budget is outside its scheduled hours, or `gate` says that the call is blocked, as by a pause.
+/// Sets `fits` on each of `demands`, the amounts that the request needs from its limits. Returns a denial if
+/// an enforced limit has no room, the consumer's budget is outside its scheduled hours, or `gate` says that
+/// the call is blocked, as by a pause.
 pub(crate) fn evaluate(
     state: &ResourceState,
     demands: &mut [Demand],
@@ -64,8 +66,8 @@ pub(crate) fn evaluate(
     Err(Denial { limit, exhausted, retry_after, reason, alternative: 0, waiting_ahead: 0 })
 }
 
-/// Sets `fits` on each demand, and returns the enforced limits that block the request. While the consumer's budget is closed,
-/// every enforced limit blocks it.
+/// Sets `fits` on each demand, and returns the enforced limits that block the request. While the consumer's
+/// budget is closed, every enforced limit blocks it.
 fn mark_fitting_demands(
     state: &ResourceState,
     demands: &mut [Demand],
@@ -134,7 +136,8 @@ pub(crate) fn available(state: &ResourceState, demand: &Demand, now: Stamp) -> i
 /// How long from `at` until one limit has room, if nothing else changes.
 fn time_until_room(state: &ResourceState, demand: &Demand, at: Stamp) -> Nanos {
     let params = state.counter_params(demand.limit);
-    // A limit that the vendor has reported as exhausted is first blocked, and then grants at a reduced rate. Wait for both.
+    // A limit that the vendor has reported as exhausted is first blocked, and then grants at a reduced rate.
+    // Wait for both.
     let vendor_wait = state.limits[demand.limit].reported.wait(&demand.scope_value, at.cluster);
     let earliest = match &state.limits[demand.limit].counters {
         Counters::Rate(counters) => match counters.get(&demand.scope_value) {
@@ -158,7 +161,8 @@ fn time_until_room(state: &ResourceState, demand: &Demand, at: Stamp) -> Nanos {
     earliest.map_or(NEVER, |earliest| earliest.since(at.cluster)).max(vendor_wait)
 }
 
-/// The earliest time from `at` when a concurrency limit has a free slot. Its number of slots may be temporarily reduced.
+/// The earliest time from `at` when a concurrency limit has a free slot. Its number of slots may be
+/// temporarily reduced.
 fn next_free_slot_at(
     limit: &LimitState,
     concurrency: &Concurrency,
@@ -177,12 +181,12 @@ fn next_free_slot_at(
     }
 }
 
-/// The time until no pause or similar block applies, the consumer's budget is within its scheduled hours, and all enforced limits
-/// and budgets allow the request together.
+/// The time until no pause or similar block applies, the consumer's budget is within its scheduled hours, and
+/// all enforced limits and budgets allow the request together.
 ///
-/// When the last limit has room, another may be blocked again, for example because a budget has closed. So the search repeats
-/// from that time until all agree. Each limit returns its earliest time, so the result is exact, except that budgets may
-/// underestimate their wait.
+/// When the last limit has room, another may be blocked again, for example because a budget has closed. So
+/// the search repeats from that time until all agree. Each limit returns its earliest time, so the result is
+/// exact, except that budgets may underestimate their wait.
 fn time_until_all_allow(
     state: &ResourceState,
     demands: &[Demand],
@@ -217,7 +221,8 @@ fn time_until_all_allow(
     total_wait
 }
 
-/// Builds the entry for one exhausted limit in a denial. `room_in` is the time until the limit itself has room.
+/// Builds the entry for one exhausted limit in a denial. `room_in` is the time until the limit itself has
+/// room.
 fn describe_exhausted(
     state: &ResourceState,
     demand: &Demand,

@@ -1,7 +1,8 @@
-//! Checks whether something other than a limit blocks a call, such as a pause, a disabled key or an open circuit breaker.
+//! Checks whether something other than a limit blocks a call, such as a pause, a disabled key or an open
+//! circuit breaker.
 //!
-//! A call must pass two gates: that of its API key, and that of the groups of calls that it belongs to. For example, a 429 for
-//! a search may shut the gate for all searches, while the key's gate stays open.
+//! A call must pass two gates: that of its API key, and that of the groups of calls that it belongs to. For
+//! example, a 429 for a search may shut the gate for all searches, while the key's gate stays open.
 
 use super::request::CallLabels;
 use crate::{
@@ -9,8 +10,8 @@ use crate::{
     state::{Gate, ResourceState},
 };
 
-/// Whether the first try of a call may be made now, regardless of limits. Its API key must be usable, and neither a vendor's
-/// `Retry-After` nor a restriction may delay the call.
+/// Whether the first try of a call may be made now, regardless of limits. Its API key must be usable, and
+/// neither a vendor's `Retry-After` nor a restriction may delay the call.
 pub(crate) fn for_first_try(state: &ResourceState, caller: &CallLabels, now: ClusterTime) -> Gate {
     let is_retry = false;
     state.gate(caller.key, now).and(of_groups(state, caller, is_retry, now))
@@ -22,8 +23,8 @@ pub(crate) fn for_request(state: &ResourceState, acquire: &Acquire, key: &Label,
     state.gate(key, now).and(of_groups(state, &CallLabels::from_request(acquire, key), is_retry, now))
 }
 
-/// Whether a `Retry-After` or a restriction delays the call because it belongs to a group, such as all calls to one endpoint.
-/// They are stored in `restrictions`, or in `legacy_refused` before log version 6.
+/// Whether a `Retry-After` or a restriction delays the call because it belongs to a group, such as all calls
+/// to one endpoint. They are stored in `restrictions`, or in `legacy_refused` before log version 6.
 pub(crate) fn of_groups(
     state: &ResourceState,
     caller: &CallLabels,

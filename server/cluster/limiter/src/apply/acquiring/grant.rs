@@ -1,8 +1,8 @@
-//! Applies a grant: debits every limit that has room, and stores the permit if its cost can be corrected or its lease renewed
-//! later.
+//! Applies a grant: debits every limit that has room, and stores the permit if its cost can be corrected or
+//! its lease renewed later.
 //!
-//! This file checks the cluster's bounds, and runs the steps in order: `grant/new_permit.rs` decides when the permit ends,
-//! `grant/debit.rs` changes the counters, and `grant/reply.rs` builds the client's reply.
+//! This file checks the cluster's bounds, and runs the steps in order: `grant/new_permit.rs` decides when the
+//! permit ends, `grant/debit.rs` changes the counters, and `grant/reply.rs` builds the client's reply.
 
 mod debit;
 mod new_permit;
@@ -38,8 +38,8 @@ use crate::{
 const MAIN_RESOURCE: u32 = 0;
 
 impl Limiter {
-    /// Grants the `original` request at the resource and API key that `decide` has chosen in `plan`. Fails without debiting
-    /// anything if there are too many counters or leases.
+    /// Grants the `original` request at the resource and API key that `decide` has chosen in `plan`. Fails
+    /// without debiting anything if there are too many counters or leases.
     pub(crate) fn grant(&mut self, original: &Acquire, plan: &mut Plan) -> CommandResult {
         match plan.alternative {
             // The request already describes its main resource, so it need not be copied.
@@ -51,8 +51,8 @@ impl Limiter {
         }
     }
 
-    /// Grants the request at the chosen resource. `original` is the request with all its fallback resources, and `acquire`
-    /// is the request as it applies to the chosen resource.
+    /// Grants the request at the chosen resource. `original` is the request with all its fallback resources,
+    /// and `acquire` is the request as it applies to the chosen resource.
     fn grant_at_resource(&mut self, original: &Acquire, acquire: &Acquire, plan: &mut Plan) -> CommandResult {
         let now = self.now;
         let log_version = self.log_version;
@@ -61,7 +61,8 @@ impl Limiter {
         self.admit_counters(acquire, &mut plan.demands)?;
         let lease_quota = self.share(acquire.team, MAX_LEASED_IN_ALL as u64);
         let coalesce_key = self.team_coalesce_key(acquire);
-        // For speed, call `at_mut` only once: each call checks whether a snapshot shares the resource, to copy it on write.
+        // For speed, call `at_mut` only once: each call checks whether a snapshot shares the resource, to
+        // copy it on write.
         let state = self.resources.at_mut(plan.position);
         let leased = needs_lease(&state.effective, acquire, &plan.demands);
         if leased {
@@ -101,7 +102,8 @@ impl Limiter {
         Ok(CommandOutcome::Granted(grant))
     }
 
-    /// Stores the grant under its request id, if it has one, so that a retry of the request receives the same permit.
+    /// Stores the grant under its request id, if it has one, so that a retry of the request receives the same
+    /// permit.
     fn remember_request(&mut self, acquire: &Acquire, grant: &Grant) {
         let Some(request_id) = &acquire.request_id else { return };
         let granted = RememberedGrant {
@@ -131,7 +133,8 @@ fn check_room_for_lease(permits: &Permits, team: Option<TokenId>, quota: u64) ->
     Ok(())
 }
 
-/// Counts a grant in the statistics, the circuit breakers and the restrictions. Returns the circuits that changed state.
+/// Counts a grant in the statistics, the circuit breakers and the restrictions. Returns the circuits that
+/// changed state.
 fn record_grant(
     state: &mut ResourceState,
     acquire: &Acquire,
@@ -181,8 +184,8 @@ fn charge_restrictions(
     }
 }
 
-/// Stores a permit, and makes identical requests wait for its call. If the resource then has too many permits without a lease,
-/// evicts the oldest of them.
+/// Stores a permit, and makes identical requests wait for its call. If the resource then has too many permits
+/// without a lease, evicts the oldest of them.
 fn store_permit(state: &mut ResourceState, permits: &mut Permits, id: PermitId, permit: Permit) {
     if let Some(key) = &permit.coalesce_key {
         state.coalesced.begin(key.clone(), id, permit.reclaimed_at());
@@ -202,8 +205,8 @@ fn store_permit(state: &mut ResourceState, permits: &mut Permits, id: PermitId, 
     }
 }
 
-/// Makes sure that each limit that counts per key, consumer or subject can store a counter for this request. If a shadow limit
-/// cannot, the request is granted without being counted there.
+/// Makes sure that each limit that counts per key, consumer or subject can store a counter for this request.
+/// If a shadow limit cannot, the request is granted without being counted there.
 fn make_room_for_counters(
     state: &mut ResourceState,
     demands: &mut [Demand],

@@ -1,4 +1,5 @@
-//! Validates a request against its resource, and finds the limits that apply and the amount to debit from each.
+//! Validates a request against its resource, and finds the limits that apply and the amount to debit from
+//! each.
 
 use std::collections::BTreeMap;
 
@@ -25,12 +26,14 @@ pub(crate) struct Demand {
     pub scope_value: Label,
     /// The request's cost, its amount of the limit's dimension, or 1 for a slot. Never zero.
     pub amount: u64,
-    /// Whether the limit has room for the amount. A request is granted even if a shadow limit has no room. It starts as false, and is set when the counters are checked.
+    /// Whether the limit has room for the amount. A request is granted even if a shadow limit has no room. It
+    /// starts as false, and is set when the counters are checked.
     pub fits: bool,
 }
 
 impl Demand {
-    /// Whether the demand is for a slot of an enforced concurrency limit. Only such slots are reported to the client.
+    /// Whether the demand is for a slot of an enforced concurrency limit. Only such slots are reported to the
+    /// client.
     pub(crate) fn is_enforced_slot(&self, resource: &Resource) -> bool {
         let limit = &resource.limits[self.limit];
         !limit.shadow && limit.kind.concurrency().is_some()
@@ -47,7 +50,8 @@ pub(crate) struct CallLabels<'a> {
     pub key: &'a Label,
     pub consumer: &'a Label,
     pub subject: &'a Label,
-    /// The endpoint only determines which calls wait after the vendor refuses a call. It does not select limits.
+    /// The endpoint only determines which calls wait after the vendor refuses a call. It does not select
+    /// limits.
     pub endpoint: &'a Label,
 }
 
@@ -74,8 +78,8 @@ impl<'a> CallLabels<'a> {
         }
     }
 
-    /// Sets the endpoint to `endpoint`, which comes from a feedback report, unless it is already set. A permit may lack an
-    /// endpoint, for example if it covers many calls.
+    /// Sets the endpoint to `endpoint`, which comes from a feedback report, unless it is already set. A
+    /// permit may lack an endpoint, for example if it covers many calls.
     pub(crate) fn or_endpoint(self, endpoint: &'a Label) -> CallLabels<'a> {
         if self.endpoint.is_empty() { CallLabels { endpoint, ..self } } else { self }
     }
@@ -85,8 +89,8 @@ impl<'a> CallLabels<'a> {
         if self.operation.is_empty() { self.endpoint } else { self.operation }
     }
 
-    /// The narrowest group of calls that this call belongs to: those with the same key, operation (or endpoint), consumer and
-    /// subject.
+    /// The narrowest group of calls that this call belongs to: those with the same key, operation (or
+    /// endpoint), consumer and subject.
     pub(crate) fn scope(&self) -> CallScope {
         CallScope {
             key: self.key.clone(),
@@ -101,7 +105,8 @@ impl<'a> CallLabels<'a> {
         if self.endpoint.is_empty() { self.operation } else { self.endpoint }
     }
 
-    /// The result of `scope`, plus the endpoint. Restrictions (pauses and reduced rates after failures) match calls by both.
+    /// The result of `scope`, plus the endpoint. Restrictions (pauses and reduced rates after failures) match
+    /// calls by both.
     pub(crate) fn scope_with_endpoint(&self) -> ScopedCall {
         ScopedCall { labels: self.scope(), endpoint: self.endpoint_or_operation().clone() }
     }
@@ -118,8 +123,9 @@ impl<'a> CallLabels<'a> {
     }
 }
 
-/// Replaces the contents of `demands` with one demand per limit that applies. A limit applies if it matches the operation, the
-/// amount is not zero, and the call names the key, consumer or subject by which the limit counts.
+/// Replaces the contents of `demands` with one demand per limit that applies. A limit applies if it matches
+/// the operation, the amount is not zero, and the call names the key, consumer or subject by which the limit
+/// counts.
 pub(crate) fn collect_demands(
     resource: &Resource,
     caller: &CallLabels,
@@ -137,8 +143,8 @@ pub(crate) fn collect_demands(
     }
 }
 
-/// Validates the request against the definition, without looking at counters. Shadow limits impose no requirements, because they
-/// never block a request.
+/// Validates the request against the definition, without looking at counters. Shadow limits impose no
+/// requirements, because they never block a request.
 pub(crate) fn check(resource: &Resource, acquire: &Acquire) -> Result<(), Violation> {
     if acquire.cost > MAX_AMOUNT {
         return Err(Violation::new("cost", format!("must be 1 to {MAX_AMOUNT}, not {}", acquire.cost)));
@@ -164,8 +170,9 @@ pub(crate) fn check(resource: &Resource, acquire: &Acquire) -> Result<(), Violat
     Ok(())
 }
 
-/// Rejects amounts of dimensions that no limit counts, so that a misspelt dimension does not go unnoticed. Dimensions in
-/// `acquired` are always accepted, so that a redefinition cannot make the release of an earlier permit fail.
+/// Rejects amounts of dimensions that no limit counts, so that a misspelt dimension does not go unnoticed.
+/// Dimensions in `acquired` are always accepted, so that a redefinition cannot make the release of an earlier
+/// permit fail.
 pub(crate) fn check_amounts(
     resource: &Resource,
     amounts: &BTreeMap<Dimension, u64>,

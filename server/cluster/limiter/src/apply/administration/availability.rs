@@ -1,5 +1,5 @@
-//! Operator commands that pause and resume resources and set key states. They do not change permits, counted use or the stored
-//! definition.
+//! Operator commands that pause and resume resources and set key states. They do not change permits, counted
+//! use or the stored definition.
 //!
 //! Each command names one of the resource's vendor API keys, or an empty key for the whole resource.
 

@@ -1,7 +1,7 @@
 //! Writes the state into a [backup](crate::backup).
 //!
-//! Permits, request ids and shared results are left out. A permit may be released and a result invalidated after the backup, and
-//! a restore must not bring them back.
+//! Permits, request ids and shared results are left out. A permit may be released and a result invalidated
+//! after the backup, and a restore must not bring them back.
 
 use crate::{
     apply::Limiter,
@@ -18,8 +18,8 @@ impl Limiter {
 
     /// Encodes this state as a backup file. Takes about as long as a snapshot.
     pub fn back_up(&self, source: Source) -> Vec<u8> {
-        // Template changes reach their instances gradually, and the backup format cannot store a change in progress. So finish
-        // these changes on a copy of the state, and back up the copy.
+        // Template changes reach their instances gradually, and the backup format cannot store a change in
+        // progress. So finish these changes on a copy of the state, and back up the copy.
         if self.has_pending_template_changes() {
             let mut copy = self.clone();
             while copy.has_pending_template_changes() {
@@ -33,7 +33,8 @@ impl Limiter {
             log_version: self.log_version,
             cluster,
             founding,
-            // Omit this time before log version 4, which introduced it for estimating the use since the backup.
+            // Omit this time before log version 4, which introduced it for estimating the use since the
+            // backup.
             complete_until: if self.log_version >= LogVersion::RESTORES_DEBIT_UNKNOWN_USE {
                 complete_until
             } else {

@@ -3,13 +3,13 @@
 //! An instance
 //! *follows* a change of its template by applying that change to its own state.
 //!
-//! **Invariant:** a name that a template matches behaves in the same way whether or not its instance exists. A command that needs
-//! the instance creates it, in the same log entry. A query answers from a new instance that it does not store. An instance is
-//! removed only if it equals a new one.
+//! **Invariant:** a name that a template matches behaves in the same way whether or not its instance exists.
+//! A command that needs the instance creates it, in the same log entry. A query answers from a new instance
+//! that it does not store. An instance is removed only if it equals a new one.
 //!
-//! **Invariant:** a command sees every earlier change of its instance's template. Each log entry passes a change on to a bounded
-//! number of instances, and an instance that a command touches follows at once. The change takes effect as of its own time, however
-//! late it reaches the instance.
+//! **Invariant:** a command sees every earlier change of its instance's template. Each log entry passes a
+//! change on to a bounded number of instances, and an instance that a command touches follows at once. The
+//! change takes effect as of its own time, however late it reaches the instance.
 
 use std::borrow::Cow;
 
@@ -23,13 +23,14 @@ use crate::{
     state::{CounterMemory, ResourceState, TemplateChange, TemplateEvent},
 };
 
-/// The maximum number of resources that one log entry visits to pass on changes of templates, and the maximum number that it
-/// checks for removal. It is small in tests, so that their few instances also need several entries.
+/// The maximum number of resources that one log entry visits to pass on changes of templates, and the maximum
+/// number that it checks for removal. It is small in tests, so that their few instances also need several
+/// entries.
 const VISITED_PER_ENTRY: usize = if cfg!(test) { 2 } else { 128 };
 
 impl Limiter {
-    /// The template of the instance `name`, whether or not that instance exists yet. `None` for an explicitly defined resource,
-    /// including an override and a template.
+    /// The template of the instance `name`, whether or not that instance exists yet. `None` for an explicitly
+    /// defined resource, including an override and a template.
     pub fn template_of(&self, name: &ResourceName) -> Option<&ResourceName> {
         // Skip the lookups if the cluster has neither a template nor an instance.
         if self.templates.are_unused() {
@@ -41,8 +42,8 @@ impl Limiter {
         }
     }
 
-    /// The index of the first resource of a request whose instance does not exist yet. Such a request must go through the log
-    /// before it can wait in the queue.
+    /// The index of the first resource of a request whose instance does not exist yet. Such a request must go
+    /// through the log before it can wait in the queue.
     pub fn missing_instance(&self, acquire: &Acquire) -> Option<u32> {
         if self.templates.are_unused() {
             return None;
@@ -82,8 +83,8 @@ impl Limiter {
         }
     }
 
-    /// The state that a command would find for `name`: with pending template changes applied, or as a new instance. Stores
-    /// nothing.
+    /// The state that a command would find for `name`: with pending template changes applied, or as a new
+    /// instance. Stores nothing.
     pub(crate) fn up_to_date_state(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
         match self.with_pending_changes(name) {
             Some(state) => Some(state),
@@ -92,7 +93,8 @@ impl Limiter {
         }
     }
 
-    /// The stored resource `name` after the pending changes of templates. `None` if it is missing, or if a change deletes it.
+    /// The stored resource `name` after the pending changes of templates. `None` if it is missing, or if a
+    /// change deletes it.
     fn with_pending_changes(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
         let mut state = Cow::Borrowed(self.resources.get(name)?);
         for change in self.templates.pending_for(&state) {
@@ -112,8 +114,8 @@ impl Limiter {
         Some(self.template_for(name)?.instantiate(name, self.definitions_stored, self.now.cluster))
     }
 
-    /// Finds an instance whose deletion would lose state, such as counted use. Checks `name` itself or, if `name` is a template,
-    /// all its instances.
+    /// Finds an instance whose deletion would lose state, such as counted use. Checks `name` itself or, if
+    /// `name` is a template, all its instances.
     pub(crate) fn instance_in_use<'a>(&'a self, name: &'a ResourceName) -> Option<&'a ResourceName> {
         let template = if name.is_template() { self.resources.get(name) } else { self.template_for(name) }?;
         // The names that a template matches sort directly after its own name.
@@ -162,7 +164,8 @@ impl Limiter {
         }
     }
 
-    /// Creates or updates the instance that an operator's command names, if any. It counts against no team's quota.
+    /// Creates or updates the instance that an operator's command names, if any. It counts against no team's
+    /// quota.
     fn ensure_administered_instance(&mut self, command: &Command) -> Result<(), CommandError> {
         let Some(name) = command.administered_resource() else { return Ok(()) };
         if name.is_template() {
@@ -220,8 +223,8 @@ impl Limiter {
 
     /// Records a change of a template for its instances to follow.
     pub(crate) fn queue_template_change(&mut self, template: &ResourceName, event: TemplateEvent) {
-        // Despite its name, `definitions_stored` numbers all changes of templates as well as definitions. For a new definition,
-        // the caller has already incremented it.
+        // Despite its name, `definitions_stored` numbers all changes of templates as well as definitions. For
+        // a new definition, the caller has already incremented it.
         if !matches!(event, TemplateEvent::Defined(_)) {
             self.definitions_stored += 1;
         }
@@ -301,7 +304,8 @@ impl Limiter {
             return;
         }
 
-        // Apply the changes to a copy. Each returns the circuit breakers that it closes, or `None` if it deletes the instance.
+        // Apply the changes to a copy. Each returns the circuit breakers that it closes, or `None` if it
+        // deletes the instance.
         let mut state = stored.clone();
         let newest_permit = PermitId(self.permits_granted);
         let pending = self.templates.pending_for(&state);
@@ -318,7 +322,8 @@ impl Limiter {
         self.last_entry.changed_instances.push(name.clone());
     }
 
-    /// Creates the instance `name` if it is missing and a template matches it. It counts against the quota of `team`.
+    /// Creates the instance `name` if it is missing and a template matches it. It counts against the quota of
+    /// `team`.
     fn ensure_instance(&mut self, name: &ResourceName, team: Option<TokenId>) -> Result<(), CommandError> {
         if name.is_template() {
             return Err(CommandError::Invalid(Violation::new(
@@ -338,7 +343,8 @@ impl Limiter {
         Ok(())
     }
 
-    /// Checks the bounds on the template's instances, on the resources of the cluster and the team, and on counter memory.
+    /// Checks the bounds on the template's instances, on the resources of the cluster and the team, and on
+    /// counter memory.
     fn check_room_for_instance(
         &self,
         template: &ResourceState,

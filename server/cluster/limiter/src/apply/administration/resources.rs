@@ -39,7 +39,8 @@ impl Limiter {
         }
         self.definitions_stored = generation;
         state.created_by = team;
-        // Ignore the quotas that the vendor reports for earlier permits, so that old responses cannot undo this definition.
+        // Ignore the quotas that the vendor reports for earlier permits, so that old responses cannot undo
+        // this definition.
         state.ignore_reports_until = self.permits_granted;
         self.store_definition(state);
         // Cancel any restore in progress, because a restore needs a cluster without resources.
@@ -50,13 +51,14 @@ impl Limiter {
     pub(crate) fn update_resource(&mut self, update: &UpdateResource) -> CommandResult {
         let name = &update.resource.name;
         let state = self.state_or_template(name).ok_or(CommandError::ResourceNotFound)?;
-        // Reject a stale update, and any update of an instance, which has no definition of its own. To change an instance, the
-        // node proposes the creation of an override instead.
+        // Reject a stale update, and any update of an instance, which has no definition of its own. To change
+        // an instance, the node proposes the creation of an override instead.
         let is_instance = self.template_of(name).is_some();
         if update.generation != state.generation || is_instance {
             return Err(CommandError::StaleGeneration { current: state.generation });
         }
-        // Do nothing if the definition is unchanged. `written_definition()` is the user's version, without limits lowered by vendor reports.
+        // Do nothing if the definition is unchanged. `written_definition()` is the user's version, without
+        // limits lowered by vendor reports.
         if *state.written_definition() == update.resource {
             return self.stored_outcome(name);
         }
@@ -66,7 +68,8 @@ impl Limiter {
         let resource = update.resource.clone();
         let generation = self.definitions_stored + 1;
         if name.is_template() {
-            // Change a template in the same way as its instances will change, so that an unused instance still equals a new one.
+            // Change a template in the same way as its instances will change, so that an unused instance
+            // still equals a new one.
             changed.take_over(resource, generation, &self.permits, self.log_version, self.now);
         } else {
             changed.update(resource, generation, &self.permits, self.log_version, self.now);
@@ -78,8 +81,8 @@ impl Limiter {
         self.stored_outcome(name)
     }
 
-    /// Deletes a resource. A generation of 0 matches any version. Deleting the state of an instance that is in use requires
-    /// `force`.
+    /// Deletes a resource. A generation of 0 matches any version. Deleting the state of an instance that is
+    /// in use requires `force`.
     pub(crate) fn delete_resource(&mut self, delete: &DeleteResource) -> CommandResult {
         let name = &delete.name;
         let state = self.resources.get(name).ok_or(CommandError::ResourceNotFound)?;
@@ -88,7 +91,8 @@ impl Limiter {
         }
 
         let is_explicitly_defined = state.instance.is_none();
-        // The template that takes over: it turns an override into an instance, or adopts the instances of a deleted template.
+        // The template that takes over: it turns an override into an instance, or adopts the instances of a
+        // deleted template.
         let successor = if is_explicitly_defined { self.template_for(name) } else { None };
         if successor.is_none()
             && !delete.force
@@ -125,15 +129,16 @@ impl Limiter {
         if is_explicitly_defined {
             return Err(CommandError::ResourceExists);
         }
-        // An override replaces its instance, so the total does not grow. Only a new owner needs room in its quota.
+        // An override replaces its instance, so the total does not grow. Only a new owner needs room in its
+        // quota.
         if existing.created_by != team {
             self.check_resource_quota(team)?;
         }
         Ok(())
     }
 
-    /// Checks that the counters still fit in memory after an update. For a template, the estimate includes all its instances,
-    /// because they all get the new definition.
+    /// Checks that the counters still fit in memory after an update. For a template, the estimate includes
+    /// all its instances, because they all get the new definition.
     fn check_memory_for_update(
         &self,
         name: &ResourceName,
@@ -189,7 +194,8 @@ impl Limiter {
         self.add_to_indexes(&state);
     }
 
-    /// Removes a resource with its permits and cached results. Takes time proportional to the number of its permits.
+    /// Removes a resource with its permits and cached results. Takes time proportional to the number of its
+    /// permits.
     pub(crate) fn remove_resource(&mut self, name: &ResourceName) {
         let Some(state) = self.resources.remove(name) else { return };
         self.remove_from_indexes(&state);
@@ -233,8 +239,8 @@ impl Limiter {
     }
 }
 
-/// Turns the first violation into an error. The API layer reports all violations itself, but the limiter does not trust commands
-/// in the log.
+/// Turns the first violation into an error. The API layer reports all violations itself, but the limiter does
+/// not trust commands in the log.
 fn fail_on_violation(checked: Result<(), Vec<Violation>>) -> Result<(), CommandError> {
     if let Err(violations) = checked
         && let Some(first) = violations.into_iter().next()

@@ -1,7 +1,7 @@
 //! Restores a [backup](crate::backup) into a cluster without resources.
 //!
-//! The file passes through the log in pieces, which are decoded into a staging area ([`Staging`]). The last piece installs the
-//! staged state in one step, so a restore is atomic.
+//! The file passes through the log in pieces, which are decoded into a staging area ([`Staging`]). The last
+//! piece installs the staged state in one step, so a restore is atomic.
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
@@ -37,7 +37,8 @@ impl Limiter {
         self.restore.take_if(|restore| matches!(restore, Restore::Staging(..)));
     }
 
-    /// Decodes one piece of the file. Returns `None` while more pieces are needed, and a summary once the backup is installed.
+    /// Decodes one piece of the file. Returns `None` while more pieces are needed, and a summary once the
+    /// backup is installed.
     fn store_piece(&mut self, piece: &RestorePiece) -> Result<Option<Restored>, RestoreError> {
         let (mut staging, bytes) = match self.classify_piece(piece) {
             PieceKind::AlreadyInstalled(restored) => return Ok(Some(restored.clone())),
@@ -96,7 +97,8 @@ impl Limiter {
     fn install(&mut self, head: &Head, staging: Staging) -> Restored {
         // Estimate what the old cluster's clock would have shown when the restore began.
         let old_cluster_time = staging.old_cluster_time(head);
-        // The restored counters hold timestamps in the old cluster's time, so this cluster's time jumps ahead to continue it.
+        // The restored counters hold timestamps in the old cluster's time, so this cluster's time jumps ahead
+        // to continue it.
         self.now.cluster = self.now.cluster + old_cluster_time.since(staging.began.cluster);
         // Never reuse a permit id, including those that the old cluster has issued after its backup.
         self.permits_granted =
@@ -113,13 +115,14 @@ impl Limiter {
             tokens_skipped,
             use_unknown_until: staging.began.after(staging.use_unknown_for).wall,
             limits_debited: staging.limits_debited,
-            // Time cannot be set back. If this cluster's time is ahead, the restored use looks older by the difference.
+            // Time cannot be set back. If this cluster's time is ahead, the restored use looks older by the
+            // difference.
             use_aged_by: staging.began.cluster.since(old_cluster_time),
         }
     }
 
-    /// Adds the backup's tokens, and returns how many were added and skipped. They get new ids, because a node may still
-    /// associate their old ids with this cluster's own tokens.
+    /// Adds the backup's tokens, and returns how many were added and skipped. They get new ids, because a
+    /// node may still associate their old ids with this cluster's own tokens.
     fn add_tokens(&mut self, tokens: &[Token]) -> (u64, u64) {
         let existing = self.tokens.clone();
         let now = self.now.wall;
@@ -142,8 +145,9 @@ impl Limiter {
     }
 }
 
-/// A number above every permit id that an earlier cluster can have issued: the microseconds since the Unix epoch. No cluster
-/// averages a million permits per second over its life. Until the year 2255, the number is also exact as a 64-bit float.
+/// A number above every permit id that an earlier cluster can have issued: the microseconds since the Unix
+/// epoch. No cluster averages a million permits per second over its life. Until the year 2255, the number is
+/// also exact as a 64-bit float.
 fn above_all_permits(now: WallTime) -> u64 {
     u64::try_from(now.0 / 1_000).unwrap_or(0)
 }

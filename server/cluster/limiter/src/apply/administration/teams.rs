@@ -1,12 +1,12 @@
 //! Which team owns a permit or a cached call result. The leader uses this to authorise a command before
 //! it enters the log.
 //!
-//! A team has no id type of its own: it is identified by the `TokenId` of its first token. If token 7 joins the team of token 3,
-//! both act as team 3, even after token 3 is revoked.
+//! A team has no id type of its own: it is identified by the `TokenId` of its first token. If token 7 joins
+//! the team of token 3, both act as team 3, even after token 3 is revoked.
 //!
-//! Teams were introduced by the log version [`LogVersion::TEAMS`]. Permits granted before that upgrade belong to no team. Teams
-//! whose tokens predate it keep sharing their cached results, because one service may invalidate results that another service
-//! stores.
+//! Teams were introduced by the log version [`LogVersion::TEAMS`]. Permits granted before that upgrade belong
+//! to no team. Teams whose tokens predate it keep sharing their cached results, because one service may
+//! invalidate results that another service stores.
 
 use crate::{
     apply::Limiter,
@@ -20,7 +20,8 @@ pub struct Holder {
     pub resource: ResourceName,
     /// The consumer that requested the permit.
     pub consumer: Label,
-    /// The requester's team, identified by the id of that team's first token. `None` if the request had no token.
+    /// The requester's team, identified by the id of that team's first token. `None` if the request had no
+    /// token.
     pub team: Option<TokenId>,
 }
 
@@ -41,7 +42,8 @@ impl Limiter {
         Some(Holder { resource: resource.clone(), consumer: call.consumer.clone(), team: call.team })
     }
 
-    /// Whether the permit was granted before the upgrade to [`LogVersion::TEAMS`]. Always true until that upgrade.
+    /// Whether the permit was granted before the upgrade to [`LogVersion::TEAMS`]. Always true until that
+    /// upgrade.
     pub fn predates_teams(&self, permit: PermitId) -> bool {
         self.log_version < LogVersion::TEAMS || self.last_before_teams.is_some_and(|last| permit <= last)
     }
@@ -49,7 +51,8 @@ impl Limiter {
     /// Returns the team if its cached call results are private. Returns `None` for teams created before
     /// [`LogVersion::TEAMS`], which share results with each other and with callers without a token.
     pub(crate) fn result_owner(&self, team: TokenId) -> Option<TokenId> {
-        // Token ids only grow, so a team is new if its id is above that of the last token from before the upgrade.
+        // Token ids only grow, so a team is new if its id is above that of the last token from before the
+        // upgrade.
         let is_created_after_upgrade = self.last_token_before_teams.is_none_or(|last| team > last);
         (self.log_version >= LogVersion::TEAMS && is_created_after_upgrade).then_some(team)
     }

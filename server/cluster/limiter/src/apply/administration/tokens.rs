@@ -1,5 +1,5 @@
-//! Creates and revokes access tokens. Permissions are checked before a command enters the log, so every logged command is already
-//! authorised.
+//! Creates and revokes access tokens. Permissions are checked before a command enters the log, so every
+//! logged command is already authorised.
 
 use crate::{
     apply::Limiter,
@@ -18,7 +18,8 @@ impl Limiter {
         team.and_then(|team| self.tokens.newest_of(team)).map_or(total, |token| token.share_of(total))
     }
 
-    /// Creates a token. Expired tokens are removed first, which frees their names and their room in the table.
+    /// Creates a token. Expired tokens are removed first, which frees their names and their room in the
+    /// table.
     pub(crate) fn create_token(&mut self, token: &Token) -> CommandResult {
         let mut ended = Vec::new();
         for (id, other) in self.tokens.iter() {

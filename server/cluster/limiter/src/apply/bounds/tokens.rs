@@ -1,8 +1,10 @@
 //! Tests that one access token cannot use up the capacity that all tokens share.
 //!
-//! In tests, the cluster stores 1,000 leases and 1,000 permits without a lease, so a share of 25% is 250 of each.
+//! In tests, the cluster stores 1,000 leases and 1,000 permits without a lease, so a share of 25% is 250 of
+//! each.
 //!
-//! Shares belong to teams of tokens, and here each token is its own team. A `Fleet` is a limiter with the current time.
+//! Shares belong to teams of tokens, and here each token is its own team. A `Fleet` is a limiter with the
+//! current time.
 
 use super::*;
 
@@ -95,7 +97,8 @@ fn an_access_token_over_its_cache_quota_does_not_evict_results_of_other_tokens()
     let names = ["a", "b", "c", "d", "e"];
     let mut fleet = fleet(&names.map(|name| (name, Scope::Resource, bucket())));
     let key = |number: usize| CoalesceKey::new(&number.to_string()).ok();
-    // Makes a call and caches a result of the maximum size. Returns false if no permit is granted because a result is cached.
+    // Makes a call and caches a result of the maximum size. Returns false if no permit is granted because a
+    // result is cached.
     let mut call_unless_cached = |token, resource: &str, number: usize, ttl| {
         let acquire =
             Acquire { coalesce_key: key(number), request_id: None, ..request(token, resource, number) };

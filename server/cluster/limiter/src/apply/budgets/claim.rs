@@ -1,13 +1,15 @@
-//! Computes when a requested amount fits both under its budget's ceiling and beside the reserves of other budgets. See `mod.rs` for the rule.
+//! Computes when a requested amount fits both under its budget's ceiling and beside the reserves of other
+//! budgets. See `mod.rs` for the rule.
 //!
 //! For example, if another budget has 30 unused calls reserved and the
 //! limit has 40 left, a consumer without a reserve may take only 10.
 //!
-//! `wait_for_ceiling` reads the budget's own counter. `wait_for_reserves` searches forward in time: it tests a moment with
-//! `reserves_allow`, and skips ahead by `next_check_in` until the test passes.
+//! `wait_for_ceiling` reads the budget's own counter. `wait_for_reserves` searches forward in time: it tests
+//! a moment with `reserves_allow`, and skips ahead by `next_check_in` until the test passes.
 //!
-//! A budget's `Share` has two counters: `used` counts against its ceiling, and `reserve_used` against its reserve.
-//! A ceiling or a reserve is a `LimitKind`: the limit's parameters, scaled down to the budget's percentage.
+//! A budget's `Share` has two counters: `used` counts against its ceiling, and `reserve_used` against its
+//! reserve. A ceiling or a reserve is a `LimitKind`: the limit's parameters, scaled down to the budget's
+//! percentage.
 
 use super::BudgetContext;
 use crate::{
@@ -19,18 +21,19 @@ use crate::{
 
 const NEVER: Nanos = Nanos::MAX;
 
-/// The search for the time at which the budgets allow a request tries at most this many candidate times, such as schedule changes
-/// and window ends. If it reaches this bound, it underestimates the wait.
+/// The search for the time at which the budgets allow a request tries at most this many candidate times, such
+/// as schedule changes and window ends. If it reaches this bound, it underestimates the wait.
 const ROUNDS_MAX: usize = 64;
 
-/// The inputs for checking a request against the budgets of one limit: the requested amount, the limit's counters, and the share
-/// of the consumer's budget.
+/// The inputs for checking a request against the budgets of one limit: the requested amount, the limit's
+/// counters, and the share of the consumer's budget.
 pub(crate) struct Claim<'a> {
     resource: &'a Resource,
     limit: &'a LimitState,
     /// The parameters of the whole limit.
     params: CounterParams<'a>,
-    /// The requested amount. Its `scope_value` is the API key, consumer or subject whose counters are checked.
+    /// The requested amount. Its `scope_value` is the API key, consumer or subject whose counters are
+    /// checked.
     demand: &'a Demand,
     /// The share of the consumer's own budget, if that budget has a share of this limit.
     own_share: Option<&'a Share>,
@@ -93,8 +96,8 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// How long until the requested amount fits, either in the reserve of the consumer's budget or in the part
-    /// of the limit that other budgets do not reserve.
+    /// How long until the requested amount fits, either in the reserve of the consumer's budget or in the
+    /// part of the limit that other budgets do not reserve.
     pub(crate) fn wait_for_reserves(&self, time: Stamp) -> Nanos {
         if crate::seeded_bug!("reserve-ignored") || self.other_reserves().next().is_none() {
             return Nanos::ZERO;
@@ -110,8 +113,8 @@ impl<'a> Claim<'a> {
         wait
     }
 
-    /// Returns how long after `time` to check a request again that is blocked because other budgets reserve the remaining capacity.
-    /// The request cannot be granted sooner, but may still be blocked then.
+    /// Returns how long after `time` to check a request again that is blocked because other budgets reserve
+    /// the remaining capacity. The request cannot be granted sooner, but may still be blocked then.
     fn next_check_in(&self, time: Stamp) -> Nanos {
         let longest_wait = self.own_reserve_room_in(time).min(self.reserves_change_in(time));
         let wait = match self.params.kind {
@@ -123,11 +126,12 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until the token bucket has room for the request without using the reserves of other budgets.
-    /// The result is at most `longest_wait`, the wait until the consumer's own reserve suffices or a schedule changes.
+    /// The result is at most `longest_wait`, the wait until the consumer's own reserve suffices or a schedule
+    /// changes.
     ///
-    /// Until the bucket is full, it refills at least as fast as all reserves together. So a request that fits at one moment also
-    /// fits later, and a binary search finds the first such moment. Once the bucket is full, only the consumer's own reserve can
-    /// help.
+    /// Until the bucket is full, it refills at least as fast as all reserves together. So a request that fits
+    /// at one moment also fits later, and a binary search finds the first such moment. Once the bucket is
+    /// full, only the consumer's own reserve can help.
     fn bucket_room_in(&self, time: Stamp, longest_wait: Nanos) -> Nanos {
         let full_in = self.limit_counter().map_or(Nanos::ZERO, |whole| whole.fresh_in(self.params, time));
         let mut blocked_at = 0;
@@ -146,9 +150,9 @@ impl<'a> Claim<'a> {
         Nanos(fits_at)
     }
 
-    /// How long until a window or concurrency limit has room for both the requested amount and the amounts that other budgets
-    /// reserve now. The real wait may be longer, because the reserved amounts can grow. They shrink only when a budget's schedule
-    /// changes.
+    /// How long until a window or concurrency limit has room for both the requested amount and the amounts
+    /// that other budgets reserve now. The real wait may be longer, because the reserved amounts can grow.
+    /// They shrink only when a budget's schedule changes.
     fn window_or_slot_room_in(&self, time: Stamp) -> Nanos {
         let reserved = u64::try_from(self.parts_reserved_by_others(time)).unwrap_or(u64::MAX);
         let wanted = self.demand.amount.saturating_add(reserved);
@@ -184,7 +188,8 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// How long until a budget's rate counter has room for the requested amount. `bound` is the budget's ceiling or its reserve.
+    /// How long until a budget's rate counter has room for the requested amount. `bound` is the budget's
+    /// ceiling or its reserve.
     fn rate_wait(&self, counter: Option<&RateCounter>, bound: &LimitKind, time: Stamp) -> Nanos {
         let params = self.params_for(bound);
         // Align the budget's window with the window of the whole limit.
@@ -192,7 +197,8 @@ impl<'a> Claim<'a> {
         wait_until(aligned.earliest(params, self.demand.amount, time), time)
     }
 
-    /// How long until the budget holds fewer slots than `bound` allows. `bound` is the budget's ceiling or its reserve.
+    /// How long until the budget holds fewer slots than `bound` allows. `bound` is the budget's ceiling or
+    /// its reserve.
     fn slots_wait(&self, share: &Share, bound: &LimitKind, time: Stamp) -> Nanos {
         let Some(concurrency) = bound.concurrency() else { return NEVER };
         match share.slots(&self.demand.scope_value) {
@@ -203,8 +209,8 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// How long until the schedule of another budget with a reserve opens or closes. That changes whether this
-    /// consumer must leave the reserve unused.
+    /// How long until the schedule of another budget with a reserve opens or closes. That changes whether
+    /// this consumer must leave the reserve unused.
     fn reserves_change_in(&self, time: Stamp) -> Nanos {
         let mut soonest = NEVER;
         for (share, _) in self.other_reserves() {
@@ -219,8 +225,9 @@ impl<'a> Claim<'a> {
     }
 
     /// Whether the request fits in the reserve of its own budget, or else leaves enough of the limit for the
-    /// reserves of all other budgets. Reserves of budgets outside their scheduled hours do not count. The schedules are slow to
-    /// look up, so they are consulted only if the request does not fit with all reserves counted.
+    /// reserves of all other budgets. Reserves of budgets outside their scheduled hours do not count. The
+    /// schedules are slow to look up, so they are consulted only if the request does not fit with all
+    /// reserves counted.
     fn reserves_allow(&self, time: Stamp) -> bool {
         if self.fits_own_reserve(time) {
             return true;
@@ -231,7 +238,8 @@ impl<'a> Claim<'a> {
         room >= reserved || (room >= 0 && room >= self.parts_reserved_by_others(time))
     }
 
-    /// How much of the limit must stay unused at `time`, because other budgets reserve it. The result is in parts.
+    /// How much of the limit must stay unused at `time`, because other budgets reserve it. The result is in
+    /// parts.
     fn parts_reserved_by_others(&self, time: Stamp) -> i128 {
         let mut reserved = 0;
         for (share, reserve) in self.other_reserves() {
@@ -241,7 +249,8 @@ impl<'a> Claim<'a> {
             }
         }
 
-        // Scale the reserves down if the slots are temporarily reduced. Otherwise they could leave no slot for other consumers.
+        // Scale the reserves down if the slots are temporarily reduced. Otherwise they could leave no slot
+        // for other consumers.
         match self.params.kind.concurrency() {
             Some(defined) => {
                 reserved * i128::from(self.usable_concurrency(defined, time).slots)
@@ -251,12 +260,14 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// The concurrency limit with only the slots that are usable at `time`. Vendor refusals can reduce them temporarily.
+    /// The concurrency limit with only the slots that are usable at `time`. Vendor refusals can reduce them
+    /// temporarily.
     fn usable_concurrency(&self, defined: &Concurrency, time: Stamp) -> Concurrency {
         self.limit.usable_concurrency(defined, &self.demand.scope_value, time.cluster)
     }
 
-    /// Whether other consumers must leave this reserve unused: its budget is open, or opens before the calendar window ends.
+    /// Whether other consumers must leave this reserve unused: its budget is open, or opens before the
+    /// calendar window ends.
     fn is_reserve_in_force(&self, share: &Share, time: Stamp) -> bool {
         let Some(schedule) = self.budget(share).and_then(|budget| budget.schedule.as_ref()) else {
             return true;
@@ -319,7 +330,8 @@ impl<'a> Claim<'a> {
         i128::from(self.demand.amount) * parts_per_unit(self.params.kind) * share_parts(self.params.kind)
     }
 
-    /// The other budgets' shares of this limit that include a reserve (a guaranteed amount), each with the reserve's parameters.
+    /// The other budgets' shares of this limit that include a reserve (a guaranteed amount), each with the
+    /// reserve's parameters.
     fn other_reserves(&self) -> impl Iterator<Item = (&'a Share, &'a LimitKind)> {
         let own_id = self.own_share.map(|share| share.id);
         let others = self.limit.shares.iter().filter(move |share| Some(share.id) != own_id);
@@ -330,7 +342,8 @@ impl<'a> Claim<'a> {
         self.resource.budgets.iter().find(|budget| budget.name == share.budget)
     }
 
-    /// The rate counter of the whole limit. `None` for a concurrency limit, or if no counter is stored for the scope value.
+    /// The rate counter of the whole limit. `None` for a concurrency limit, or if no counter is stored for
+    /// the scope value.
     fn limit_counter(&self) -> Option<&'a RateCounter> {
         match &self.limit.counters {
             Counters::Rate(counters) => {

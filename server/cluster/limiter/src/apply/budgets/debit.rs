@@ -3,8 +3,9 @@
 //! Each share has two counters: `used` counts all its use against its
 //! ceiling, and `reserve_used` counts the part that was taken from its reserve.
 //!
-//! A permit remembers both debits in a `ShareDebit`: `used` from the ceiling, and `covered` from the reserve. Debits and their
-//! corrections go through [`LimitCounter::change`], which finds or creates a counter and aligns its window with the limit's.
+//! A permit remembers both debits in a `ShareDebit`: `used` from the ceiling, and `covered` from the reserve.
+//! Debits and their corrections go through [`LimitCounter::change`], which finds or creates a counter and
+//! aligns its window with the limit's.
 
 use super::BudgetContext;
 use crate::{
@@ -35,8 +36,8 @@ pub(crate) struct LimitCounter<'a> {
 }
 
 impl BudgetContext<'_> {
-    /// Debits a request from the counters that track use by consumer and by budget. Call it right after the same amount was
-    /// debited from the limit's own counter, `whole`.
+    /// Debits a request from the counters that track use by consumer and by budget. Call it right after the
+    /// same amount was debited from the limit's own counter, `whole`.
     pub(crate) fn debit(
         &self,
         whole: LimitCounter,
@@ -47,8 +48,8 @@ impl BudgetContext<'_> {
     ) -> BudgetDebit {
         let share = self.own_share(shares).and_then(|share| share.debit(whole, demand, now));
 
-        // A limit per consumer already counts each consumer's use, and a limit per subject has too many counters to track each by
-        // consumer as well.
+        // A limit per consumer already counts each consumer's use, and a limit per subject has too many
+        // counters to track each by consumer as well.
         let scope = self.resource.limits[demand.limit].scope;
         if !matches!(scope, Scope::Resource | Scope::Key) {
             return BudgetDebit { share, consumer: self.consumer.clone(), by_consumer: None };
@@ -68,7 +69,8 @@ impl BudgetContext<'_> {
         BudgetDebit { share, consumer, by_consumer: Some(debit) }
     }
 
-    /// Takes a slot for the permit in the budget's share of a concurrency limit. `None` if the consumer has no such share.
+    /// Takes a slot for the permit in the budget's share of a concurrency limit. `None` if the consumer has
+    /// no such share.
     pub(crate) fn hold(
         &self,
         shares: &mut [Share],
@@ -87,7 +89,8 @@ impl BudgetContext<'_> {
 }
 
 impl Share {
-    /// Debits the full amount from the ceiling, and as much as is left from the reserve. Returns `None` for a concurrency limit.
+    /// Debits the full amount from the ceiling, and as much as is left from the reserve. Returns `None` for a
+    /// concurrency limit.
     fn debit(&mut self, whole: LimitCounter, demand: &Demand, now: Stamp) -> Option<ShareDebit> {
         let Counters::Rate(counters) = &mut self.used else { return None };
         let scope_value = &demand.scope_value;
@@ -108,8 +111,9 @@ impl Share {
         Some(ShareDebit { share: self.id, used, covered })
     }
 
-    /// Corrects the amount that a released permit has debited from this budget's share of a limit. `refunded_parts` is the
-    /// refund that the limit itself received. It is negative if the call cost more than was acquired.
+    /// Corrects the amount that a released permit has debited from this budget's share of a limit.
+    /// `refunded_parts` is the refund that the limit itself received. It is negative if the call cost more
+    /// than was acquired.
     fn settle(
         &mut self,
         whole: LimitCounter,
@@ -218,8 +222,8 @@ impl LimitState {
         }
     }
 
-    /// Records that a finished call had reached the vendor by the time `arrived_by`, so that the limit and its budgets count
-    /// the call for one period from that time.
+    /// Records that a finished call had reached the vendor by the time `arrived_by`, so that the limit and
+    /// its budgets count the call for one period from that time.
     pub(crate) fn note_end(
         &mut self,
         params: CounterParams,
@@ -249,7 +253,8 @@ impl LimitState {
 }
 
 impl<'a> LimitCounter<'a> {
-    /// For a change to the limit's own counter, which defines the window and so is aligned with no other counter.
+    /// For a change to the limit's own counter, which defines the window and so is aligned with no other
+    /// counter.
     pub(crate) fn unaligned(params: CounterParams<'a>) -> LimitCounter<'a> {
         LimitCounter { params, counter: None }
     }
@@ -259,9 +264,10 @@ impl<'a> LimitCounter<'a> {
         CounterParams { kind, ..self.params }
     }
 
-    /// Applies `change` to the counter `counters[id]`, after aligning its window with the window of the whole limit. If the
-    /// counter was dropped as idle, it is recreated, unless it would still be idle after the change. So an extra debit is never
-    /// lost, even if the table then temporarily exceeds its maximum number of counters.
+    /// Applies `change` to the counter `counters[id]`, after aligning its window with the window of the whole
+    /// limit. If the counter was dropped as idle, it is recreated, unless it would still be idle after the
+    /// change. So an extra debit is never lost, even if the table then temporarily exceeds its maximum number
+    /// of counters.
     pub(crate) fn change<K: Ord + Clone + Default, T>(
         &self,
         counters: &mut Scoped<RateCounter, K>,

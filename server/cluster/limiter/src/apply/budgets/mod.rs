@@ -6,33 +6,36 @@
 //! A request for the amount `a` passes when:
 //!
 //! 1. its budget is open, and `a` fits under that budget's ceiling; and
-//! 2. its budget's remaining reserve covers `a`, or the limit can still cover the remaining reserves of all *other* budgets
-//!    after `a`.
+//! 2. its budget's remaining reserve covers `a`, or the limit can still cover the remaining reserves of all
+//!    *other* budgets after `a`.
 //!
-//! For example, a limit has 40 calls left, of which 30 are reserved for `checkout`. Other budgets may take only 10.
+//! For example, a limit has 40 calls left, of which 30 are reserved for `checkout`. Other budgets may take
+//! only 10.
 //!
-//! A reserve is debited only by the part of a request that it covers: min(`a`, remaining reserve). So borrowing from the shared
-//! part of the limit never reduces a budget's guarantee.
+//! A reserve is debited only by the part of a request that it covers: min(`a`, remaining reserve). So
+//! borrowing from the shared part of the limit never reduces a budget's guarantee.
 //!
-//! **Invariant:** a limit's remaining amount is at least the sum of its remaining reserves. Hence a request that its reserve
-//! covers always fits. *Proof*, by the events that change either side:
+//! **Invariant:** a limit's remaining amount is at least the sum of its remaining reserves. Hence a request
+//! that its reserve covers always fits. *Proof*, by the events that change either side:
 //!
 //! * Start: the reserves are shares that add up to at most the whole limit.
-//! * Refill of a bucket: the reserves gain at most their shares of what the bucket gains. When the bucket is full, the reserves
-//!   add up to at most their capacities, and so to at most the bucket's capacity.
-//! * Expiry in a window or of slots: the limit and the reserves drop the same debits at the same moments, and no reserve counted
-//!   a debit for more than the limit did.
+//! * Refill of a bucket: the reserves gain at most their shares of what the bucket gains. When the bucket is
+//!   full, the reserves add up to at most their capacities, and so to at most the bucket's capacity.
+//! * Expiry in a window or of slots: the limit and the reserves drop the same debits at the same moments, and
+//!   no reserve counted a debit for more than the limit did.
 //! * A request for `a`, which its reserve covers: both sides fall by `a`.
-//! * A larger request uses up its reserve. Only the other budgets' reserves remain, and rule 2 has left room for them.
+//! * A larger request uses up its reserve. Only the other budgets' reserves remain, and rule 2 has left room
+//!   for them.
 //! * Refund: a reserve gets back no more than the limit does.
 //!
-//! The invariant can be broken by use that this rule did not grant: a settlement above the acquired amount, use outside Tollgate,
-//! a changed definition, or use of a closed budget's reserve by other budgets. The reserves then get the limit's remaining and
-//! newly freed capacity, first come first served, until the invariant holds again.
+//! The invariant can be broken by use that this rule did not grant: a settlement above the acquired amount,
+//! use outside Tollgate, a changed definition, or use of a closed budget's reserve by other budgets. The
+//! reserves then get the limit's remaining and newly freed capacity, first come first served, until the
+//! invariant holds again.
 //!
-//! A closed budget's reserve does not restrict other budgets, except in a calendar window during which it will open again: the
-//! day's quota must not be spent before a budget that opens at eight can use it. Other kinds of limits refill, or free their
-//! slots, in time.
+//! A closed budget's reserve does not restrict other budgets, except in a calendar window during which it
+//! will open again: the day's quota must not be spent before a budget that opens at eight can use it. Other
+//! kinds of limits refill, or free their slots, in time.
 
 pub(super) mod claim;
 pub(super) mod debit;
@@ -83,9 +86,9 @@ impl<'a> BudgetContext<'a> {
         let claim = Claim::new(self, state, demand);
         let ceiling_wait = claim.wait_for_ceiling(at);
         let mut reserve_wait = claim.wait_for_reserves(at);
-        // Use by programs outside Tollgate can leave only the reserves of idle budgets. No call would then be sent, so Tollgate
-        // would never learn that the vendor has room again. An occasional request therefore passes as a *probe*, which is checked
-        // against `probe.own`, a counter with only Tollgate's own use.
+        // Use by programs outside Tollgate can leave only the reserves of idle budgets. No call would then be
+        // sent, so Tollgate would never learn that the vendor has room again. An occasional request therefore
+        // passes as a *probe*, which is checked against `probe.own`, a counter with only Tollgate's own use.
         if !reserve_wait.is_zero()
             && let Some(probe) = Probe::of(state, demand, at)
         {
@@ -103,9 +106,9 @@ impl<'a> BudgetContext<'a> {
         }
     }
 
-    /// Rejects a request that is too large to ever be granted. It must fit under the ceiling of the consumer's
-    /// budget, and into the part of each limit that other budgets do not permanently reserve. `cost` is the request's amount for
-    /// limits without a dimension.
+    /// Rejects a request that is too large to ever be granted. It must fit under the ceiling of the
+    /// consumer's budget, and into the part of each limit that other budgets do not permanently reserve.
+    /// `cost` is the request's amount for limits without a dimension.
     pub(super) fn check(&self, acquire: &Acquire, cost: u64) -> Result<(), Violation> {
         for limit in &self.resource.limits {
             if !limit.shadow && operations::applies(&limit.operations, &acquire.operation) {
@@ -164,7 +167,8 @@ impl<'a> BudgetContext<'a> {
     }
 }
 
-/// The consumer's budget: the first budget with a matching pattern, or else the catch-all (`unbudgeted`) budget.
+/// The consumer's budget: the first budget with a matching pattern, or else the catch-all (`unbudgeted`)
+/// budget.
 pub(crate) fn budget_of<'a>(resource: &'a Resource, consumer: &Label) -> Option<&'a Budget> {
     let lists_consumer =
         |budget: &&Budget| !budget.unbudgeted && operations::applies(&budget.consumers, consumer);

@@ -1,7 +1,7 @@
 //! Reports the current usage of budgets and consumers.
 //!
-//! If a limit's window opens with its first request, the counters of budgets and consumers must use that same window. So they are
-//! read through `aligned_with_limit`.
+//! If a limit's window opens with its first request, the counters of budgets and consumers must use that same
+//! window. So they are read through `aligned_with_limit`.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -47,7 +47,8 @@ impl Limiter {
         uses.into_iter().map(|(consumer, used)| figures_of(state, consumer, &used)).collect()
     }
 
-    /// Adds to `table` each slot of the limit at `limit_index` that is still taken, under the consumer of its permit.
+    /// Adds to `table` each slot of the limit at `limit_index` that is still taken, under the consumer of its
+    /// permit.
     fn add_slot_uses<'a>(
         &'a self,
         limit_index: usize,
@@ -66,7 +67,8 @@ impl Limiter {
 }
 
 /// Adds to `table` the amount of the rate limit at `limit_index` that each consumer uses. Only resources with
-/// budgets report this. A limit that counts each consumer separately supplies the amounts from its own counters.
+/// budgets report this. A limit that counts each consumer separately supplies the amounts from its own
+/// counters.
 fn add_rate_uses<'a>(
     state: &'a ResourceState,
     limit_index: usize,
@@ -86,13 +88,15 @@ fn add_rate_uses<'a>(
     }
 }
 
-/// The largest fraction of any one limit that a consumer uses, in millionths. `used` holds its use of each limit.
+/// The largest fraction of any one limit that a consumer uses, in millionths. `used` holds its use of each
+/// limit.
 fn largest_fraction_used(state: &ResourceState, used: &[u64]) -> Option<u128> {
     let limits = state.effective.limits.iter().zip(used);
     limits.map(|(limit, used)| u128::from(*used) * 1_000_000 / u128::from(limit.kind.amount().max(1))).max()
 }
 
-/// Builds one consumer's entry in the report. The fields about waiting requests stay empty, because the limiter has no queue.
+/// Builds one consumer's entry in the report. The fields about waiting requests stay empty, because the
+/// limiter has no queue.
 fn figures_of(state: &ResourceState, consumer: &Label, used: &[u64]) -> ConsumerFigures {
     let limits = state.effective.limits.iter().zip(used).filter(|(_, used)| **used > 0);
     ConsumerFigures {
@@ -173,7 +177,8 @@ fn use_of(
 
     let (reserve_left, used) = match (&share.used, share.ceiling.concurrency()) {
         (Counters::Slots(_), Some(concurrency)) => {
-            // A budget uses the slots that still count against the limit, and takes them from its reserve first.
+            // A budget uses the slots that still count against the limit, and takes them from its reserve
+            // first.
             let used = share.slots(scope_value).map_or(0, |slots| slots.counting(concurrency, now.cluster));
             (reserve.saturating_sub(used), used)
         }

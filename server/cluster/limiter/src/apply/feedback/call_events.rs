@@ -1,6 +1,6 @@
-//! Builds the events that describe grants and the outcomes of vendor calls. The leader's controller (`server/cluster/control`)
-//! reads them to decide when to pause or slow calls. Before [`LogVersion::CONTROLLER_RESTRICTS`] there are no events, because
-//! the limiter decides that itself.
+//! Builds the events that describe grants and the outcomes of vendor calls. The leader's controller
+//! (`server/cluster/control`) reads them to decide when to pause or slow calls. Before
+//! [`LogVersion::CONTROLLER_RESTRICTS`] there are no events, because the limiter decides that itself.
 
 use super::{failure_scope::FailureScope, reported_call::ReportedCall};
 use crate::{
@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl Limiter {
-    /// The grants and the outcomes of calls in the last log entry, in order. Empty before [`LogVersion::CONTROLLER_RESTRICTS`].
+    /// The grants and the outcomes of calls in the last log entry, in order. Empty before
+    /// [`LogVersion::CONTROLLER_RESTRICTS`].
     pub fn call_events(&self) -> &[CallEvent] {
         &self.last_entry.call_events
     }
@@ -30,8 +31,8 @@ pub(crate) fn granted(
     CallEvent { permit: Some(permit), ..event(state, caller, cost, CallEventKind::Granted, now) }
 }
 
-/// The event for a release or a report. `None` if the outcome was reported before, or if an operator has edited or
-/// resumed the resource since the grant.
+/// The event for a release or a report. `None` if the outcome was reported before, or if an operator has
+/// edited or resumed the resource since the grant.
 pub(crate) fn ended(
     state: &ResourceState,
     call: &ReportedCall,
@@ -70,8 +71,8 @@ fn outcome_kind(
     {
         return CallEventKind::ReturnedLate(now.cluster.since(permit.granted_at));
     }
-    // Count a client error, such as a 404, as served, because the vendor has processed the call. Without a stored permit, the
-    // time of the call is unknown, which `ServedEarlier` expresses.
+    // Count a client error, such as a 404, as served, because the vendor has processed the call. Without a
+    // stored permit, the time of the call is unknown, which `ServedEarlier` expresses.
     match call.outcome {
         CallOutcome::Ok | CallOutcome::ClientError if call.stored_permit.is_none() => {
             CallEventKind::ServedEarlier
@@ -97,7 +98,8 @@ fn event(
     let call = caller.scope_with_endpoint();
     CallEvent {
         resource: state.effective.name.clone(),
-        // The epoch changes when an operator edits or resumes the resource, which makes the controller start afresh.
+        // The epoch changes when an operator edits or resumes the resource, which makes the controller start
+        // afresh.
         epoch: state.epoch(),
         permit: None,
         granted_at: now.cluster,
@@ -108,8 +110,8 @@ fn event(
     }
 }
 
-/// Describes a failed call. Its `group` is the widest set of calls that the failure can concern, usually all calls of its API
-/// key.
+/// Describes a failed call. Its `group` is the widest set of calls that the failure can concern, usually all
+/// calls of its API key.
 fn failure(
     state: &ResourceState,
     call: &ReportedCall,
@@ -142,11 +144,13 @@ fn limit_uses(
 ) -> Vec<LimitUse> {
     let mut uses = Vec::new();
     for (limit_index, limit) in state.effective.limits.iter().enumerate() {
-        // Skip limits that are not enforced, that count another unit than the cost (such as tokens), or that do not apply.
+        // Skip limits that are not enforced, that count another unit than the cost (such as tokens), or that
+        // do not apply.
         if limit.shadow || limit.dimension.is_some() || !applies(&limit.operations, caller.operation) {
             continue;
         }
-        // Skip a concurrency limit that calls outside the group also use, because lowering it would slow those calls too.
+        // Skip a concurrency limit that calls outside the group also use, because lowering it would slow
+        // those calls too.
         if limit.kind.concurrency().is_some() && counts_calls_outside(&state.effective, limit, group) {
             continue;
         }
@@ -173,7 +177,8 @@ fn limit_uses(
     uses
 }
 
-/// Whether the limit's counter also counts calls of other keys, operations, consumers or subjects than the group's.
+/// Whether the limit's counter also counts calls of other keys, operations, consumers or subjects than the
+/// group's.
 fn counts_calls_outside(resource: &Resource, limit: &Limit, group: &CallScope) -> bool {
     // An empty label means that the group includes all values, so that no call is outside it in that respect.
     let has_other_keys = resource.keys.len() > 1 && !group.key.is_empty() && limit.scope != Scope::Key;

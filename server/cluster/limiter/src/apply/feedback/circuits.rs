@@ -9,8 +9,9 @@ use crate::{
     state::{EndedCall, Gate, OpenCalls, Permits, ResourceState},
 };
 
-/// Records the call's outcome in the circuit breakers, and returns the circuits that changed state. `is_retry` means that an
-/// earlier attempt of this call has already failed. `newest_permit` is the most recently granted permit.
+/// Records the call's outcome in the circuit breakers, and returns the circuits that changed state.
+/// `is_retry` means that an earlier attempt of this call has already failed. `newest_permit` is the most
+/// recently granted permit.
 pub(crate) fn record_outcome(
     state: &mut ResourceState,
     permits: &Permits,
@@ -22,8 +23,8 @@ pub(crate) fn record_outcome(
 ) -> Vec<CircuitChange> {
     // A key that the vendor has rejected may *rest*: Tollgate stops choosing it for a while.
     let suspends_key = answer.is_some_and(|answer| answer.rejects_key) && may_suspend_key(state, call, now);
-    // Treat a 503 as throttling if the vendor is already known to limit these calls. Some servers, such as nginx, enforce their
-    // rate limits with 503, which is then no sign of an outage.
+    // Treat a 503 as throttling if the vendor is already known to limit these calls. Some servers, such as
+    // nginx, enforce their rate limits with 503, which is then no sign of an outage.
     let is_503 =
         call.outcome == CallOutcome::ServerError && answer.is_some_and(|answer| answer.status == 503);
     let is_refusal = is_503 && has_lower_limit(state, call, now);
@@ -46,8 +47,8 @@ pub(crate) fn record_outcome(
     conditions.record_outcome(definition, call.key, ended, call.log_version, newest_permit, now.cluster)
 }
 
-/// Whether the call's concurrency or rate is currently reduced. The controller, which analyses failed calls on the Raft leader,
-/// reduces them when the vendor accepts less than the resource's definition allows.
+/// Whether the call's concurrency or rate is currently reduced. The controller, which analyses failed calls
+/// on the Raft leader, reduces them when the vendor accepts less than the resource's definition allows.
 fn has_lower_limit(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bool {
     if let Some(permit) = call.stored_permit {
         // Check each concurrency limit in which the permit holds a slot.
@@ -63,9 +64,9 @@ fn has_lower_limit(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bo
     state.restrictions.has_reduced_rate(&call.caller.scope_with_endpoint(), now.cluster)
 }
 
-/// Whether Tollgate may temporarily stop choosing a key that the vendor rejected. It may not if the request named the key,
-/// because that caller may have sent its own credential. Nor may it for the last usable key: callers should then see the vendor's
-/// error instead of waiting.
+/// Whether Tollgate may temporarily stop choosing a key that the vendor rejected. It may not if the request
+/// named the key, because that caller may have sent its own credential. Nor may it for the last usable key:
+/// callers should then see the vendor's error instead of waiting.
 pub(crate) fn may_suspend_key(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bool {
     let has_another_usable_key = state.effective.keys.iter().any(|key| {
         key != call.key

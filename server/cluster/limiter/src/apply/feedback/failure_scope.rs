@@ -1,8 +1,9 @@
-//! Decides which other calls must wait when the vendor refuses or fails one call. For example, a 429 for a search may affect
-//! only searches, only one user's calls, or all calls with the same API key.
+//! Decides which other calls must wait when the vendor refuses or fails one call. For example, a 429 for a
+//! search may affect only searches, only one user's calls, or all calls with the same API key.
 //!
-//! A group of calls is identified by its API key and its *labels*: the operation, the consumer and the subject. The vendor's response or preset may say which labels matter. Otherwise they are guessed from
-//! the limits that apply to the call.
+//! A group of calls is identified by its API key and its *labels*: the operation, the consumer and the
+//! subject. The vendor's response or preset may say which labels matter. Otherwise they are guessed from the
+//! limits that apply to the call.
 
 use super::{reported_call::ReportedCall, vendor_figures::enforced_limit_index};
 use crate::{
@@ -15,7 +16,8 @@ use crate::{
 pub(crate) struct FailureScope {
     /// The largest group of calls that may be affected.
     pub group: CallScope,
-    /// Whether the failure is taken to concern the whole group. Otherwise it may concern only the call's endpoint.
+    /// Whether the failure is taken to concern the whole group. Otherwise it may concern only the call's
+    /// endpoint.
     pub is_stated: bool,
 }
 
@@ -23,8 +25,8 @@ impl FailureScope {
     /// Determines which calls the failure of `call` may affect.
     pub fn of(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswer) -> FailureScope {
         let mut group = CallScope::of_key(call.key.clone());
-        // Use all calls of the key, unless the call was throttled. A server error may come from a single broken endpoint, so it
-        // is not known to affect that whole group.
+        // Use all calls of the key, unless the call was throttled. A server error may come from a single
+        // broken endpoint, so it is not known to affect that whole group.
         if call.outcome != CallOutcome::Throttled {
             return FailureScope { group, is_stated: call.outcome != CallOutcome::ServerError };
         }
@@ -43,8 +45,8 @@ impl FailureScope {
                 CallLabel::Subject => group.subject = call.caller.subject.clone(),
             }
         }
-        // If the group is still the whole key but the vendor counts per LLM model, narrow it to the call's operation or endpoint,
-        // which names the model.
+        // If the group is still the whole key but the vendor counts per LLM model, narrow it to the call's
+        // operation or endpoint, which names the model.
         if answer.is_per_model && !group.is_narrow() && stated.is_none() {
             group.operation = call.caller.operation_or_endpoint().clone();
         }
@@ -53,9 +55,9 @@ impl FailureScope {
         FailureScope { group, is_stated }
     }
 
-    /// The calls to pause if the response asks for a wait, as with `Retry-After`. That is the whole group if it is known to be
-    /// affected, and otherwise only the group's calls to the caller's endpoint or operation. A refusal then also holds no
-    /// other subject.
+    /// The calls to pause if the response asks for a wait, as with `Retry-After`. That is the whole group if
+    /// it is known to be affected, and otherwise only the group's calls to the caller's endpoint or
+    /// operation. A refusal then also holds no other subject.
     pub fn calls_to_pause(&self, call: &ReportedCall) -> CallScope {
         if self.is_stated {
             return self.group.clone();
@@ -80,7 +82,8 @@ fn stated_labels(
         .map(|index| &state.effective.limits[index])
         .filter(|limit| may_apply(limit, call))
         .collect();
-    // Ignore the named limits if they are exhausted for only one LLM model, because other models can still be called.
+    // Ignore the named limits if they are exhausted for only one LLM model, because other models can still be
+    // called.
     if exhausted_limits.is_empty() || is_of_one_model(call, answer) {
         // Fall back to the labels that the response or the preset states directly, if any.
         return answer.concerns.clone();
@@ -93,8 +96,8 @@ pub(crate) fn is_of_one_model(call: &ReportedCall, answer: &VendorAnswer) -> boo
     answer.is_per_model && !call.caller.operation_or_endpoint().is_empty()
 }
 
-/// Guesses the labels by which the vendor counts calls: returns the labels that all enforced limits of the call depend on. If
-/// no limit applies to the call, uses all enforced limits of the resource.
+/// Guesses the labels by which the vendor counts calls: returns the labels that all enforced limits of the
+/// call depend on. If no limit applies to the call, uses all enforced limits of the resource.
 fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel> {
     let enforced = || state.effective.limits.iter().filter(|limit| !limit.shadow);
     if enforced().any(|limit| may_apply(limit, call)) {
@@ -104,15 +107,15 @@ fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel
     }
 }
 
-/// Whether the limit may apply to the call. If the permit is no longer stored, the report may omit the call's operation,
-/// consumer or subject. A limit that depends on the missing label is then assumed to apply.
+/// Whether the limit may apply to the call. If the permit is no longer stored, the report may omit the call's
+/// operation, consumer or subject. A limit that depends on the missing label is then assumed to apply.
 fn may_apply(limit: &Limit, call: &ReportedCall) -> bool {
     let are_labels_known = call.stored_permit.is_some();
     applies_to_call(limit, &call.caller, are_labels_known)
 }
 
-/// The call properties (operation, consumer or subject) that all of the given limits depend on. For example, if every limit
-/// counts per subject, the result includes the subject. Empty if there are no limits.
+/// The call properties (operation, consumer or subject) that all of the given limits depend on. For example,
+/// if every limit counts per subject, the result includes the subject. Empty if there are no limits.
 pub(crate) fn shared_labels<'a>(mut limits: impl Iterator<Item = &'a Limit>) -> Vec<CallLabel> {
     let Some(first) = limits.next() else { return Vec::new() };
     let mut shared: Vec<_> = first.call_labels().collect();
@@ -122,8 +125,9 @@ pub(crate) fn shared_labels<'a>(mut limits: impl Iterator<Item = &'a Limit>) -> 
     shared
 }
 
-/// Whether the limit applies to the call, judging by its operation, consumer and subject, but not its key. Unless
-/// `are_labels_known`, an empty operation, consumer or subject means "unknown", and is assumed to match.
+/// Whether the limit applies to the call, judging by its operation, consumer and subject, but not its key.
+/// Unless `are_labels_known`, an empty operation, consumer or subject means "unknown", and is assumed to
+/// match.
 pub(crate) fn applies_to_call(limit: &Limit, caller: &CallLabels, are_labels_known: bool) -> bool {
     if !are_labels_known {
         return caller.operation.is_empty() || applies(&limit.operations, caller.operation);
@@ -136,12 +140,14 @@ pub(crate) fn applies_to_call(limit: &Limit, caller: &CallLabels, are_labels_kno
     has_scope_value && applies(&limit.operations, caller.operation)
 }
 
-/// The normal rates of a group of calls that the vendor refused, from which its reduced rate is computed. They come from the
-/// limits that are specific to an operation, consumer or subject. If no such limit applies, they come from the general limits.
-/// Among several limits, the one that allows the most calls per second counts.
+/// The normal rates of a group of calls that the vendor refused, from which its reduced rate is computed.
+/// They come from the limits that are specific to an operation, consumer or subject. If no such limit
+/// applies, they come from the general limits. Among several limits, the one that allows the most calls per
+/// second counts.
 pub(crate) fn normal_rates<'a>(resource: &'a Resource, call: &ReportedCall, calls: &CallScope) -> Rates<'a> {
     let CallScope { key, operation, consumer, subject } = calls;
-    // If the call has no operation, `calls.operation` holds its endpoint, which must not be matched against the limits' patterns.
+    // If the call has no operation, `calls.operation` holds its endpoint, which must not be matched against
+    // the limits' patterns.
     let operation = if call.caller.operation.is_empty() { call.caller.operation } else { operation };
     let caller = CallLabels { operation, key, consumer, subject, endpoint: call.caller.endpoint };
 

@@ -1,12 +1,14 @@
-//! Replays the vendor's remaining quotas in log entries from before [`LogVersion::EXTERNAL_USAGE_CAN_DECREASE`]. Those versions debit
-//! the use by programs outside Tollgate, but never refund it. `use_by_others.rs` handles newer entries.
+//! Replays the vendor's remaining quotas in log entries from before
+//! [`LogVersion::EXTERNAL_USAGE_CAN_DECREASE`]. Those versions debit the use by programs outside Tollgate,
+//! but never refund it. `use_by_others.rs` handles newer entries.
 
 use crate::{
     model::{Label, LogVersion, PermitId, Stamp, percent_of},
     state::{Counters, ResourceState, counter_params_of},
 };
 
-/// Debits the trusted part of `undebited_use`, the use outside Tollgate that the response for permit `id` has revealed.
+/// Debits the trusted part of `undebited_use`, the use outside Tollgate that the response for permit `id` has
+/// revealed.
 pub(super) fn debit(
     state: &mut ResourceState,
     limit_index: usize,

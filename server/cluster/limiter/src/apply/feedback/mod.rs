@@ -1,7 +1,8 @@
-//! Applies the outcomes of calls, the vendors' responses, and the controller's restrictions. Start with `outcome.rs`.
+//! Applies the outcomes of calls, the vendors' responses, and the controller's restrictions. Start with
+//! `outcome.rs`.
 //!
-//! The controller runs on the Raft leader. It analyses failed calls, and proposes restrictions such as a pause or a reduced
-//! rate.
+//! The controller runs on the Raft leader. It analyses failed calls, and proposes restrictions such as a
+//! pause or a reduced rate.
 
 pub(super) mod call_events;
 pub(super) mod circuits;

@@ -1,7 +1,7 @@
 //! Updates circuit breakers, pauses and limits from the outcome of a call and the vendor's response.
 //!
-//! Releases and reports both end here. For example, a 429 with `Retry-After: 30` is passed to the circuit breakers, pauses
-//! similar calls for 30 seconds, and becomes an event for the leader's controller.
+//! Releases and reports both end here. For example, a 429 with `Retry-After: 30` is passed to the circuit
+//! breakers, pauses similar calls for 30 seconds, and becomes an event for the leader's controller.
 
 use super::{
     call_events, circuits, reported_call::ReportedCall, spent_quota, stated_wait, use_by_others,
@@ -36,8 +36,8 @@ pub(crate) fn apply(
     Effects { retries, circuit_changes }
 }
 
-/// Applies a call's outcome and the vendor's response to the resource, which affects all its callers. Returns the circuits that
-/// changed state. `newest_permit` is the last permit granted so far.
+/// Applies a call's outcome and the vendor's response to the resource, which affects all its callers. Returns
+/// the circuits that changed state. `newest_permit` is the last permit granted so far.
 fn update_resource(
     state: &mut ResourceState,
     permits: &Permits,
@@ -68,7 +68,8 @@ fn update_resource(
     if !call.was_reported {
         circuit_changes =
             circuits::record_outcome(state, permits, call, answer, is_retry, newest_permit, now);
-        // The slot of an unanswered call is freed after an estimated time. A refusal may mean that this estimate is too short.
+        // The slot of an unanswered call is freed after an estimated time. A refusal may mean that this
+        // estimate is too short.
         let held_slots = call.stored_permit.is_some_and(|permit| !permit.slots.is_empty());
         if call.outcome == CallOutcome::Throttled && held_slots {
             state.durations.record_refusal(now.cluster);
@@ -79,7 +80,8 @@ fn update_resource(
         vendor_figures::apply(state, call, answer, now);
         spent_quota::apply(state, call, answer, now);
     }
-    // A probe is a call that tests whether programs outside Tollgate still exhaust a limit. This must follow the vendor's figures.
+    // A probe is a call that tests whether programs outside Tollgate still exhaust a limit. This must follow
+    // the vendor's figures.
     use_by_others::end_probe(state, call, now);
     circuit_changes
 }
@@ -93,8 +95,8 @@ fn record_attempt(
 ) -> bool {
     // Without an id, the attempts of a call cannot be linked.
     let Some(id) = call.id else { return false };
-    // Treat a duplicate report like a retry. The first report has already paused other calls if necessary, and the duplicate
-    // must not pause them again.
+    // Treat a duplicate report like a retry. The first report has already paused other calls if necessary,
+    // and the duplicate must not pause them again.
     if call.was_reported {
         return true;
     }
@@ -108,8 +110,9 @@ fn record_attempt(
     is_retry
 }
 
-/// Decides whether a call may be retried after a server error or timeout, and spends the resource's retry budget on it. The
-/// budget applies only to calls with an id, because a client sends an id only if it may repeat the call.
+/// Decides whether a call may be retried after a server error or timeout, and spends the resource's retry
+/// budget on it. The budget applies only to calls with an id, because a client sends an id only if it may
+/// repeat the call.
 fn allow_retry(state: &mut ResourceState, call: &ReportedCall, now: Stamp) -> Retries {
     let has_failed = matches!(call.outcome, CallOutcome::ServerError | CallOutcome::Timeout);
     if has_failed && call.id.is_some() && call.log_version >= LogVersion::RETRIES_HAVE_A_BUDGET {

@@ -1,9 +1,10 @@
 //! Applies a `Report` command, which gives feedback about a call without releasing its permit.
 //!
-//! This file finds out which call the report is about and whether it is a duplicate, and passes it to `outcome.rs`. If the call
-//! had a permit, that permit is in one of three states:
+//! This file finds out which call the report is about and whether it is a duplicate, and passes it to
+//! `outcome.rs`. If the call had a permit, that permit is in one of three states:
 //!
-//! * *Stored*: `Limiter::permits` has it. It is also *live* until it ends, but may stay stored after its lease has expired.
+//! * *Stored*: `Limiter::permits` has it. It is also *live* until it ends, but may stay stored after its
+//!   lease has expired.
 //! * *Recently released*: the resource still has the labels of its call, as a `ReleasedCall`.
 //! * *Forgotten*: only the report describes the call.
 
@@ -27,8 +28,8 @@ use crate::{
 };
 
 impl Limiter {
-    /// Applies a `Report` command, which gives feedback about a call without releasing a permit. Returns how long similar calls
-    /// must now wait, and whether the call may be retried.
+    /// Applies a `Report` command, which gives feedback about a call without releasing a permit. Returns how
+    /// long similar calls must now wait, and whether the call may be retried.
     pub(crate) fn report(&mut self, report: &Report) -> CommandResult {
         let released = self.check_report(report)?;
         let key = self.reported_key(report, released.as_ref());
@@ -86,7 +87,8 @@ impl Limiter {
         check_answer(&report.answer).map_err(CommandError::Invalid)?;
         let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
         request::check_key(&state.effective, &report.key).map_err(CommandError::Invalid)?;
-        // A permit's operation was checked at its grant, so a later redefinition must not invalidate reports about it.
+        // A permit's operation was checked at its grant, so a later redefinition must not invalidate reports
+        // about it.
         if report.permit.is_none() {
             known::check(&state.effective, &report.operation).map_err(CommandError::Invalid)?;
         }
@@ -106,7 +108,8 @@ impl Limiter {
         Ok(released)
     }
 
-    /// Checks that a report names its key, which a resource with keys requires if the permit is no longer stored.
+    /// Checks that a report names its key, which a resource with keys requires if the permit is no longer
+    /// stored.
     pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
         let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
         if has_keys && report.key.is_empty() {
@@ -118,7 +121,8 @@ impl Limiter {
         Ok(())
     }
 
-    /// The API key that the reported call used. The permit's own key takes precedence over the key that the report names.
+    /// The API key that the reported call used. The permit's own key takes precedence over the key that the
+    /// report names.
     fn reported_key(&self, report: &Report, released: Option<&ReleasedCall>) -> Label {
         let permit = report.permit.and_then(|id| self.permits.get(id));
         match (permit, released) {
@@ -144,8 +148,8 @@ impl Limiter {
         self.counter_bytes.change(memory_before, state.counter_memory());
     }
 
-    /// Records the report's outcome, and returns whether it was reported before. A stored permit remembers that itself. For any
-    /// other permit, the resource's list of recent failures decides.
+    /// Records the report's outcome, and returns whether it was reported before. A stored permit remembers
+    /// that itself. For any other permit, the resource's list of recent failures decides.
     fn check_duplicate_and_record(&mut self, report: &Report) -> Result<bool, CommandError> {
         let Some(id) = report.permit else { return Ok(false) };
         let was_reported_on_permit = self.permits.note_report(id, is_refused_or_failed(report.outcome));
@@ -156,7 +160,8 @@ impl Limiter {
     }
 }
 
-/// Takes a call's labels from the best source: its stored permit, the record of its recent release, or else the report.
+/// Takes a call's labels from the best source: its stored permit, the record of its recent release, or else
+/// the report.
 fn call_labels<'a>(
     report: &'a Report,
     stored_permit: Option<&'a Permit>,
@@ -202,13 +207,14 @@ fn statistics(report: &Report, call: &ReportedCall, now: Stamp) -> CallChange {
     }
 }
 
-/// Whether the call was throttled, failed on the server, or timed out. Duplicate reports of these outcomes are ignored, whereas
-/// duplicate reports of a success are not detected.
+/// Whether the call was throttled, failed on the server, or timed out. Duplicate reports of these outcomes
+/// are ignored, whereas duplicate reports of a success are not detected.
 pub(crate) fn is_refused_or_failed(outcome: CallOutcome) -> bool {
     matches!(outcome, CallOutcome::Throttled | CallOutcome::ServerError | CallOutcome::Timeout)
 }
 
-/// Validates a vendor's response. The API layer has already done so, but the limiter does not trust commands in the log.
+/// Validates a vendor's response. The API layer has already done so, but the limiter does not trust commands
+/// in the log.
 pub(crate) fn check_answer(answer: &VendorAnswer) -> Result<(), Violation> {
     let shortest_wait = Pause::SHORTEST;
     let longest_wait = VendorAnswer::LONGEST_WAIT;
@@ -225,7 +231,8 @@ pub(crate) fn check_answer(answer: &VendorAnswer) -> Result<(), Violation> {
 
 /// Queries for callers outside the limiter. Applying a report does not use them.
 impl Limiter {
-    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not found.
+    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not
+    /// found.
     pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
         let resource = match called {
             CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,

@@ -1,4 +1,5 @@
-//! Describes a call for the feedback rules, in the same form whether a release or a report has brought its outcome.
+//! Describes a call for the feedback rules, in the same form whether a release or a report has brought its
+//! outcome.
 
 use crate::{
     apply::acquiring::request::CallLabels,
@@ -22,8 +23,8 @@ pub(crate) struct ReportedCall<'a> {
     pub stored_permit: Option<&'a Permit>,
     /// The client's upper bound on the time from the grant until the call reached the vendor.
     pub arrived_within: Option<Nanos>,
-    /// The call's operation, key, consumer, subject and endpoint. If the permit is no longer stored they come from the report,
-    /// and an empty value means unknown.
+    /// The call's operation, key, consumer, subject and endpoint. If the permit is no longer stored they come
+    /// from the report, and an empty value means unknown.
     pub caller: CallLabels<'a>,
     /// Identifies the call across its retries.
     pub id: Option<CallId>,
@@ -32,8 +33,9 @@ pub(crate) struct ReportedCall<'a> {
 }
 
 impl ReportedCall<'_> {
-    /// Whether the call was permitted after an operator last defined or resumed the resource. The vendor's responses to earlier
-    /// calls must not override the operator. Permit ids rise with each grant, so they show which came first.
+    /// Whether the call was permitted after an operator last defined or resumed the resource. The vendor's
+    /// responses to earlier calls must not override the operator. Permit ids rise with each grant, so they
+    /// show which came first.
     pub fn is_after_resource_change(&self, state: &ResourceState) -> bool {
         self.permit.is_none_or(|permit| permit.0 > state.ignore_reports_until)
     }

@@ -1,7 +1,8 @@
-//! Applies and lists restrictions: temporary pauses, reduced rates and reduced concurrency for a group of calls.
+//! Applies and lists restrictions: temporary pauses, reduced rates and reduced concurrency for a group of
+//! calls.
 //!
-//! The controller, which runs on the Raft leader, infers restrictions from failed calls and writes them to the log as
-//! `Restrict` commands. The limiter only enforces them.
+//! The controller, which runs on the Raft leader, infers restrictions from failed calls and writes them to
+//! the log as `Restrict` commands. The limiter only enforces them.
 
 use super::vendor_figures::enforced_limit_index;
 use crate::{
@@ -25,14 +26,14 @@ impl Limiter {
         let Restrict { resource, epoch, calls, restriction, until } = restrict;
         let now = self.now.cluster;
         let state = self.resources.get_mut(resource).ok_or(CommandError::ResourceNotFound)?;
-        // The epoch changes whenever an operator redefines or resumes the resource. Reject a restriction that the controller
-        // decided on before that.
+        // The epoch changes whenever an operator redefines or resumes the resource. Reject a restriction that
+        // the controller decided on before that.
         if *epoch != state.epoch() && !crate::seeded_bug!("stale-restriction-applies") {
             return Err(CommandError::StaleGeneration { current: state.generation });
         }
         request::check_key(&state.effective, &calls.key).map_err(CommandError::Invalid)?;
-        // Reduced slots are stored with their concurrency limit, and the other kinds with the resource. `OwnWaits` means that a
-        // vendor's `Retry-After` delays only the call that received it.
+        // Reduced slots are stored with their concurrency limit, and the other kinds with the resource.
+        // `OwnWaits` means that a vendor's `Retry-After` delays only the call that received it.
         match restriction {
             Restriction::Slots(reduced) => {
                 let counter =
@@ -43,7 +44,8 @@ impl Limiter {
             }
             Restriction::Tolerance(tolerance) => {
                 state.widened = Some(WidenedTolerance { tolerance: *tolerance, since: now, until: *until });
-                // The delay explains the permits that came back, so they no longer suggest that calls are sent late.
+                // The delay explains the permits that came back, so they no longer suggest that calls are
+                // sent late.
                 state.late_calls = 0;
             }
             Restriction::Pause(_) | Restriction::Rate(_) | Restriction::OwnWaits => {
@@ -81,8 +83,9 @@ impl Limiter {
         commands
     }
 
-    /// Caps the total wait of a retry whose endpoint is *broken*: it keeps failing while the vendor's other endpoints work. A
-    /// longer wait would keep the worker from making calls that can succeed. Returns `None` if no cap applies.
+    /// Caps the total wait of a retry whose endpoint is *broken*: it keeps failing while the vendor's other
+    /// endpoints work. A longer wait would keep the worker from making calls that can succeed. Returns `None`
+    /// if no cap applies.
     pub fn wait_max(&self, stamp: Stamp, acquire: &Acquire) -> Option<Nanos> {
         let state = self.resources.get(&acquire.resource)?;
         let is_first_attempt = acquire.call_id.is_none();

@@ -1,8 +1,10 @@
-//! Pauses calls when a successful response says that no quota is left, as with `RateLimit-Remaining: 0`. This avoids a 429 for
-//! the next call. It applies to vendors without a preset (a built-in description of the vendor's limits and headers).
+//! Pauses calls when a successful response says that no quota is left, as with `RateLimit-Remaining: 0`. This
+//! avoids a 429 for the next call. It applies to vendors without a preset (a built-in description of the
+//! vendor's limits and headers).
 //!
-//! The pause covers only the call's operation or endpoint, because standard headers do not say which calls their quota counts.
-//! After the pause, calls resume at the full rate at once, because the vendor has refused nothing.
+//! The pause covers only the call's operation or endpoint, because standard headers do not say which calls
+//! their quota counts. After the pause, calls resume at the full rate at once, because the vendor has refused
+//! nothing.
 
 use super::reported_call::ReportedCall;
 use crate::{
@@ -17,8 +19,8 @@ const ROUNDING: Nanos = Nanos::from_secs(1);
 pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &VendorAnswer, now: Stamp) {
     let Some((spent, permit)) = answer.spent.zip(call.stored_permit) else { return };
     let settings = &state.effective.feedback;
-    // Skip the pause if the resource does not trust the vendor's numbers, if an operator has redefined or resumed it since the
-    // grant, or if one of its limits already tracks this quota.
+    // Skip the pause if the resource does not trust the vendor's numbers, if an operator has redefined or
+    // resumed it since the grant, or if one of its limits already tracks this quota.
     if settings.trusted_percent == 0
         || !call.is_after_resource_change(state)
         || is_tracked(state, permit, spent, now)
@@ -43,9 +45,9 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
     }
 }
 
-/// Whether one of the call's limits seems to track the vendor's quota. Such a limit is no larger than the quota, takes at least
-/// as long to refill, and is at least 90% used. Its counter shows more exactly than the vendor's header when
-/// the next call fits, so a pause would only lose time.
+/// Whether one of the call's limits seems to track the vendor's quota. Such a limit is no larger than the
+/// quota, takes at least as long to refill, and is at least 90% used. Its counter shows more exactly than the
+/// vendor's header when the next call fits, so a pause would only lose time.
 fn is_tracked(state: &ResourceState, permit: &Permit, spent: SpentQuota, now: Stamp) -> bool {
     for debited in &permit.debits {
         let Some(limit_index) = state.position(debited.limit) else { continue };

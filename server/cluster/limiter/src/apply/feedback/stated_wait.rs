@@ -1,8 +1,9 @@
-//! Pauses calls for the time that a vendor's response states, as in `Retry-After`, and blocks the limits that the response
-//! names as exhausted.
+//! Pauses calls for the time that a vendor's response states, as in `Retry-After`, and blocks the limits that
+//! the response names as exhausted.
 //!
-//! Such instructions take effect at once. Guesses are left to the controller, which analyses failures on the Raft leader:
-//! it decides whether more calls are affected, and how to react to a refusal without instructions.
+//! Such instructions take effect at once. Guesses are left to the controller, which analyses failures on the
+//! Raft leader: it decides whether more calls are affected, and how to react to a refusal without
+//! instructions.
 
 use super::{
     failure_scope::{self, FailureScope},
@@ -14,7 +15,8 @@ use crate::{
     state::{ResourceState, StatedWait},
 };
 
-/// Applies the wait and the exhausted limits in `answer`. `is_retry` means that an earlier attempt of the call has failed too.
+/// Applies the wait and the exhausted limits in `answer`. `is_retry` means that an earlier attempt of the
+/// call has failed too.
 pub(crate) fn apply(
     state: &mut ResourceState,
     call: &ReportedCall,
@@ -22,11 +24,13 @@ pub(crate) fn apply(
     is_retry: bool,
     now: Stamp,
 ) {
-    // Ignore calls that were granted before an operator last redefined or resumed the resource, or resumed the key.
+    // Ignore calls that were granted before an operator last redefined or resumed the resource, or resumed
+    // the key.
     if !call.is_after_resource_and_key_change(state) {
         return;
     }
-    // Do not block a limit that is exhausted for only one LLM model, because calls to other models can still succeed.
+    // Do not block a limit that is exhausted for only one LLM model, because calls to other models can still
+    // succeed.
     let names_limits = !answer.exhausted.is_empty() && !failure_scope::is_of_one_model(call, answer);
     let Some(wait) = answer.wait else {
         if names_limits {
@@ -46,8 +50,9 @@ pub(crate) fn apply(
     let scope = FailureScope::of(state, call, answer);
     let calls_to_pause = scope.calls_to_pause(call);
 
-    // The wait may concern just this call, such as a write to one locked record. Assume so if the controller has found that for
-    // such calls. Also assume it for a retry, whose first attempt has already paused the other calls.
+    // The wait may concern just this call, such as a write to one locked record. Assume so if the controller
+    // has found that for such calls. Also assume it for a retry, whose first attempt has already paused the
+    // other calls.
     let may_concern_only_this_call =
         is_retry || state.restrictions.has_own_waits(&calls_to_pause, now.cluster);
     // A scope is stated if the vendor or the limits say that the failure concerns its whole group of calls.
@@ -67,8 +72,8 @@ pub(crate) fn apply(
     }
 }
 
-/// Blocks the limits that the response names until they have room. If that stops all calls of a key, also schedules the key's
-/// gradual return to the full rate.
+/// Blocks the limits that the response names until they have room. If that stops all calls of a key, also
+/// schedules the key's gradual return to the full rate.
 fn block_until_room(state: &mut ResourceState, call: &ReportedCall, answer: &VendorAnswer, now: Stamp) {
     let blocked = vendor_block::block_until_room(state, call, answer, now);
     for (key, until) in blocked.fully_blocked_keys {
@@ -76,8 +81,8 @@ fn block_until_room(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
     }
 }
 
-/// Pauses a subset of a key's calls, such as one operation. Returns `false` if the whole key must be paused instead, because
-/// `calls` covers the whole key or because no more groups can be stored.
+/// Pauses a subset of a key's calls, such as one operation. Returns `false` if the whole key must be paused
+/// instead, because `calls` covers the whole key or because no more groups can be stored.
 fn try_pause_group(state: &mut ResourceState, calls: &CallScope, wait: StatedWait, now: ClusterTime) -> bool {
     if crate::seeded_bug!("refusal-holds-nobody") {
         return true;

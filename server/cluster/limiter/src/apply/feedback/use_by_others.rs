@@ -1,19 +1,21 @@
 //! Infers the use by others from the vendor's figures. For example, if our counter has 80 left and the vendor
 //! reports 50, then others have used 30, and that amount is debited from our counter.
 //!
-//! **Invariant:** figures and probes change only the use by others. Our own permits always fit the limit by themselves.
+//! **Invariant:** figures and probes change only the use by others. Our own permits always fit the limit by
+//! themselves.
 //!
-//! * Use by others rises if the vendor has less left than our counter, even if all our calls have arrived (`vendor_figures.rs`).
-//! * It falls if the vendor has more left than our counter, even if none of our calls in flight has arrived. One figure is enough,
-//!   because the next figures correct a mistake.
+//! * Use by others rises if the vendor has less left than our counter, even if all our calls have arrived
+//!   (`vendor_figures.rs`).
+//! * It falls if the vendor has more left than our counter, even if none of our calls in flight has arrived.
+//!   One figure is enough, because the next figures correct a mistake.
 //!
-//! A counter that others have filled grants nothing, and so would never get another figure. It therefore cycles through these
-//! steps, which `UseByOthers` records:
+//! A counter that others have filled grants nothing, and so would never get another figure. It therefore
+//! cycles through these steps, which `UseByOthers` records:
 //!
 //! 1. It waits for [`PROBE_INTERVAL`] without a grant, or until an operator resumes the resource.
 //! 2. It disregards the use by others for one request, the *probe* ([`earliest`]).
-//! 3. The probe's figure corrects the counter, and restarts the wait ([`apply_figure`]). A probe that was not sent, or that the
-//!    vendor served without a figure, allows the next probe at once ([`end_probe`]).
+//! 3. The probe's figure corrects the counter, and restarts the wait ([`apply_figure`]). A probe that was not
+//!    sent, or that the vendor served without a figure, allows the next probe at once ([`end_probe`]).
 
 use super::reported_call::ReportedCall;
 use crate::{
@@ -40,8 +42,8 @@ pub(crate) struct Figure<'a> {
     pub permit: &'a Permit,
     /// The quota that is left according to the vendor.
     pub remaining: u64,
-    /// How much more our counter has left than the vendor reports. This is a lower bound on the use by others that is not
-    /// debited yet.
+    /// How much more our counter has left than the vendor reports. This is a lower bound on the use by others
+    /// that is not debited yet.
     pub undebited_use: u64,
 }
 
@@ -53,7 +55,8 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// The next probe of the demand's counter, seen from the time `at`. `None` if the counter has no use by others.
+    /// The next probe of the demand's counter, seen from the time `at`. `None` if the counter has no use by
+    /// others.
     pub(crate) fn of(state: &ResourceState, demand: &Demand, at: Stamp) -> Option<Probe> {
         let limit = &state.limits[demand.limit];
         let (debit_of_others, probe_at) = limit.by_others.next_probe(&demand.scope_value)?;
@@ -67,8 +70,9 @@ impl Probe {
     }
 }
 
-/// The earliest time, not before `at`, at which `demand` (the amount that a request needs of one limit) can be granted. That is
-/// when the counter has room despite the use by others, or when the request can be a probe, whichever comes first.
+/// The earliest time, not before `at`, at which `demand` (the amount that a request needs of one limit) can
+/// be granted. That is when the counter has room despite the use by others, or when the request can be a
+/// probe, whichever comes first.
 pub(crate) fn earliest(
     state: &ResourceState,
     counter: &RateCounter,
@@ -98,14 +102,15 @@ pub(crate) fn apply_figure(state: &mut ResourceState, figure: &Figure, now: Stam
     };
     let Some(counter) = counters.get_mut(scope_value) else { return };
     let Some(refill_time) = kind.full_refill_time() else { return };
-    // Record the figure. Stop if a newer permit's figure was already applied, or if the figure cannot be stored.
+    // Record the figure. Stop if a newer permit's figure was already applied, or if the figure cannot be
+    // stored.
     let is_recorded = reported.note_figure(scope_value, id, refill_time, now.cluster);
     if !is_recorded {
         return;
     }
 
-    // Debit the new use. A single figure may be wrong, so it can raise the use by others only up to `trusted_percent` of
-    // the limit. More is debited only if two figures in a row show it.
+    // Debit the new use. A single figure may be wrong, so it can raise the use by others only up to
+    // `trusted_percent` of the limit. More is debited only if two figures in a row show it.
     let trusted_max = percent_of(kind.amount(), definition.feedback.trusted_percent);
     let already_debited = by_others.amount(scope_value, counter, params, now);
     let trusted_left = trusted_max.saturating_sub(already_debited);
@@ -116,19 +121,22 @@ pub(crate) fn apply_figure(state: &mut ResourceState, figure: &Figure, now: Stam
         by_others.debit(scope_value, counter, params, amount_to_debit, now);
     }
 
-    // The table is allocated only when it is first needed. Without it, there is no probe to end and nothing to refund.
+    // The table is allocated only when it is first needed. Without it, there is no probe to end and nothing
+    // to refund.
     let Some(by_others) = by_others.get_mut() else { return };
-    // Record the figure in this table too, which ends a running probe and restarts the wait for the next probe. The result is
-    // the amount of our own calls in flight that the figure may lack, if that is known.
+    // Record the figure in this table too, which ends a running probe and restarts the wait for the next
+    // probe. The result is the amount of our own calls in flight that the figure may lack, if that is known.
     let tracked_in_flight = by_others.note_figure(scope_value, id, now.cluster);
     if let Some(in_flight) = own_use_in_flight(tracked_in_flight, figure.permit, *limit_id) {
         refund_surplus(by_others, counter, params, in_flight, figure, now);
     }
 }
 
-/// The amount that we have debited, but that the vendor's figure may not include yet. `None` if it is unknown.
+/// The amount that we have debited, but that the vendor's figure may not include yet. `None` if it is
+/// unknown.
 fn own_use_in_flight(tracked: Option<u64>, permit: &Permit, limit_id: LimitId) -> Option<u64> {
-    // Some amounts, such as LLM output tokens, are debited only at the release, so their counter has nothing in flight.
+    // Some amounts, such as LLM output tokens, are debited only at the release, so their counter has nothing
+    // in flight.
     let was_debited_at_grant = permit.debits.iter().any(|debited| debited.limit == limit_id);
     if was_debited_at_grant { tracked } else { tracked.or(Some(0)) }
 }
@@ -151,8 +159,9 @@ fn refund_surplus(
     }
 }
 
-/// Allows the next probe at once if this call was a probe that was unsent, or served without a figure. Some vendors send
-/// figures with only some of their responses. Call this after the figures of the response have been applied.
+/// Allows the next probe at once if this call was a probe that was unsent, or served without a figure. Some
+/// vendors send figures with only some of their responses. Call this after the figures of the response have
+/// been applied.
 pub(crate) fn end_probe(state: &mut ResourceState, call: &ReportedCall, now: Stamp) {
     if !matches!(call.outcome, CallOutcome::Ok | CallOutcome::NotSent) {
         return;
@@ -166,9 +175,9 @@ pub(crate) fn end_probe(state: &mut ResourceState, call: &ReportedCall, now: Sta
     }
 }
 
-/// The longest time for which a refusal without a retry time may block the limit at `limit_index`. If use by others is tracked
-/// for the counter, that use already stops grants, so the block only needs to last until the next probe. Log versions before 6
-/// have no probes.
+/// The longest time for which a refusal without a retry time may block the limit at `limit_index`. If use by
+/// others is tracked for the counter, that use already stops grants, so the block only needs to last until
+/// the next probe. Log versions before 6 have no probes.
 pub(crate) fn longest_block(
     state: &ResourceState,
     call: &ReportedCall,
@@ -203,8 +212,8 @@ pub(crate) fn lines(state: &ResourceState, caller: &CallLabels) -> Vec<WaitLine>
 }
 
 impl Limiter {
-    /// Converts the use by others that log versions before 6 stored as a plain sum, so that it can be refunded. Runs after an
-    /// upgrade or a restore.
+    /// Converts the use by others that log versions before 6 stored as a plain sum, so that it can be
+    /// refunded. Runs after an upgrade or a restore.
     pub(crate) fn adopt_use_by_others(&mut self) {
         if self.log_version < LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
             return;

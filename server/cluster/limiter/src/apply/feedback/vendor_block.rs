@@ -1,6 +1,6 @@
-//! Temporarily blocks the limits that a vendor reports as exhausted. Requests to which those limits do not apply are still
-//! granted. After the block, the rate of grants rises gradually, for that limit alone, or for the whole key if all calls of the
-//! key had to wait.
+//! Temporarily blocks the limits that a vendor reports as exhausted. Requests to which those limits do not
+//! apply are still granted. After the block, the rate of grants rises gradually, for that limit alone, or for
+//! the whole key if all calls of the key had to wait.
 
 use super::{reported_call::ReportedCall, use_by_others, vendor_figures};
 use crate::{
@@ -17,7 +17,8 @@ struct NamedLimit {
     index: usize,
     /// The key, consumer or subject that selects the call's counter. Empty for a resource-wide limit.
     scope_value: Label,
-    /// The limit applies to only some calls of the key: it covers some operations, or counts per consumer or subject.
+    /// The limit applies to only some calls of the key: it covers some operations, or counts per consumer or
+    /// subject.
     is_narrow: bool,
 }
 
@@ -28,25 +29,28 @@ pub(crate) enum BlockResult {
     NeedsKeyPause,
     /// The refusal applies to only some calls, and their limits were blocked.
     Blocked,
-    /// The refusal applies to only some calls, but none of their limits can store another blocked key, consumer or subject.
+    /// The refusal applies to only some calls, but none of their limits can store another blocked key,
+    /// consumer or subject.
     NoRoom,
 }
 
 /// Which calls were blocked after a vendor's refusal that states no retry time.
 #[derive(Default)]
 pub(crate) struct BlockedUntilRoom {
-    /// True if the block needs no wider pause: every limit that the vendor named is now blocked, and none of them covers all
-    /// calls with this key. If it is false, log versions before 6 lower the rate of grants.
+    /// True if the block needs no wider pause: every limit that the vendor named is now blocked, and none of
+    /// them covers all calls with this key. If it is false, log versions before 6 lower the rate of grants.
     pub needs_no_wider_pause: bool,
-    /// The keys for which all calls are blocked, each with the end of the block. An empty key stands for the whole resource.
+    /// The keys for which all calls are blocked, each with the end of the block. An empty key stands for the
+    /// whole resource.
     pub fully_blocked_keys: Vec<(Label, ClusterTime)>,
 }
 
 /// Handles a vendor's refusal that names exhausted limits and states the retry time `wait`.
 ///
-/// If each named limit that applies to the call covers only some calls, such as one operation, blocks those limits for `wait`.
-/// Otherwise returns `NeedsKeyPause`: every call with this key must wait. It also returns that if it cannot tell which limits
-/// apply, because the permit is no longer stored and the report omits the operation, consumer or subject.
+/// If each named limit that applies to the call covers only some calls, such as one operation, blocks those
+/// limits for `wait`. Otherwise returns `NeedsKeyPause`: every call with this key must wait. It also returns
+/// that if it cannot tell which limits apply, because the permit is no longer stored and the report omits the
+/// operation, consumer or subject.
 pub(crate) fn block_exhausted(
     state: &mut ResourceState,
     call: &ReportedCall,
@@ -54,7 +58,8 @@ pub(crate) fn block_exhausted(
     wait: Nanos,
     now: Stamp,
 ) -> BlockResult {
-    // Keep only the limits that apply to this call: a vendor's response may name both the read and the write limit.
+    // Keep only the limits that apply to this call: a vendor's response may name both the read and the write
+    // limit.
     let applicable: Vec<_> =
         answer.exhausted.iter().filter_map(|name| named_limit(state, call, name)).collect();
     let has_known_scope = |name| {
@@ -78,12 +83,12 @@ pub(crate) fn block_exhausted(
     result
 }
 
-/// Handles a vendor's refusal that names exhausted limits but states no retry time, as when a daily quota was used up outside
-/// Tollgate.
+/// Handles a vendor's refusal that names exhausted limits but states no retry time, as when a daily quota was
+/// used up outside Tollgate.
 ///
-/// Blocks each named limit until its window has room again according to Tollgate's counter, since the vendor would refuse any
-/// earlier call. Ignores reports about a past window, and about calls that were permitted before an operator last defined or
-/// resumed the resource.
+/// Blocks each named limit until its window has room again according to Tollgate's counter, since the vendor
+/// would refuse any earlier call. Ignores reports about a past window, and about calls that were permitted
+/// before an operator last defined or resumed the resource.
 pub(crate) fn block_until_room(
     state: &mut ResourceState,
     call: &ReportedCall,
@@ -107,7 +112,8 @@ pub(crate) fn block_until_room(
             blocked.needs_no_wider_pause = false;
             continue;
         };
-        // If the counter tracks use outside Tollgate, that use already stops grants, so the block may end sooner.
+        // If the counter tracks use outside Tollgate, that use already stops grants, so the block may end
+        // sooner.
         let longest = use_by_others::longest_block(state, call, answer, limit.index, &limit.scope_value);
         let until = now.cluster + room_in.min(longest);
         let is_stored = try_block(state, &limit, until, PaceCause::Refusals, call.log_version, now);
@@ -119,7 +125,8 @@ pub(crate) fn block_until_room(
     blocked
 }
 
-/// Blocks the limit until the time `until`. Returns `false` if the limit cannot store another blocked key, consumer or subject.
+/// Blocks the limit until the time `until`. Returns `false` if the limit cannot store another blocked key,
+/// consumer or subject.
 fn try_block(
     state: &mut ResourceState,
     limit: &NamedLimit,
@@ -138,17 +145,18 @@ fn try_block(
 }
 
 impl NamedLimit {
-    /// Whether this limit applies to every call of the key or resource, so that blocking it stops all of them. If so, the gradual
-    /// recovery of the rate after the block applies to the whole key or resource, and not only to this limit.
+    /// Whether this limit applies to every call of the key or resource, so that blocking it stops all of
+    /// them. If so, the gradual recovery of the rate after the block applies to the whole key or resource,
+    /// and not only to this limit.
     fn blocks_all_calls(&self, state: &ResourceState) -> bool {
         // A limit with a dimension, such as LLM tokens, does not stop the calls that use none of it.
         !self.is_narrow && state.effective.limits[self.index].dimension.is_none()
     }
 }
 
-/// Whether the report has enough information to tell if the limit at `index` applies to the call, and which counter it uses.
-/// That is always so if the permit is still stored. Otherwise the report itself must name the operation, consumer or subject that
-/// the limit depends on.
+/// Whether the report has enough information to tell if the limit at `index` applies to the call, and which
+/// counter it uses. That is always so if the permit is still stored. Otherwise the report itself must name
+/// the operation, consumer or subject that the limit depends on.
 fn is_scope_known(state: &ResourceState, call: &ReportedCall, index: usize) -> bool {
     if call.stored_permit.is_some() {
         return true;
@@ -174,8 +182,8 @@ fn named_limit(state: &ResourceState, call: &ReportedCall, name: &LimitName) -> 
     applies(&limit.operations, call.caller.operation).then_some(NamedLimit { index, scope_value, is_narrow })
 }
 
-/// How long a limit that the vendor has just reported as exhausted will stay so. `None` for a concurrency limit, whose slots free
-/// unpredictably, and for an outdated report.
+/// How long a limit that the vendor has just reported as exhausted will stay so. `None` for a concurrency
+/// limit, whose slots free unpredictably, and for an outdated report.
 fn time_until_room(
     state: &ResourceState,
     id: PermitId,

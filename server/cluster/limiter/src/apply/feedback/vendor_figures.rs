@@ -1,23 +1,26 @@
-//! Adjusts our limits to the *figures* in a vendor's response: a limit's amount (its size, as in `X-RateLimit-Limit`) and its
-//! remaining quota (as in `X-RateLimit-Remaining`).
+//! Adjusts our limits to the *figures* in a vendor's response: a limit's amount (its size, as in
+//! `X-RateLimit-Limit`) and its remaining quota (as in `X-RateLimit-Remaining`).
 //!
-//! **Invariant:** reported figures never raise a limit above its definition. A lower reported amount replaces ours, until a newer
-//! figure or an operator changes it. If the vendor has less remaining than we count, the difference was used outside Tollgate,
-//! and is debited. `use_by_others.rs` gives that use back when newer figures no longer show it.
+//! **Invariant:** reported figures never raise a limit above its definition. A lower reported amount replaces
+//! ours, until a newer figure or an operator changes it. If the vendor has less remaining than we count, the
+//! difference was used outside Tollgate, and is debited. `use_by_others.rs` gives that use back when newer
+//! figures no longer show it.
 //!
 //! Reports may be wrong or outdated, so:
 //!
 //! * Each figure can take away at most the trusted share of a limit
-//!   ([`FeedbackRules::trusted_percent`](crate::model::FeedbackRules)). For a reported amount, that is a share of the defined
-//!   amount. For the remaining quota, it is a share of the effective amount per period, or per refill time of a bucket.
-//! * Reports about calls that were permitted before an operator changed or resumed the resource are ignored. So are reports
-//!   without a permit, because the time of their call is unknown.
-//! * The vendor's remaining quota is compared with ours at the time of the grant, minus later grants. We count every grant, even
-//!   if its call has not arrived yet, so our figure never exceeds that of a vendor that serves only us.
-//! * A remaining quota is ignored if its call was permitted more than a quarter of the period or refill time ago, in another
-//!   window, or before a call that has already been reported.
-//! * A single wrong figure must not stop all clients, so the trusted share also caps the debit for the remaining quota, until a
-//!   newer call confirms the figure.
+//!   ([`FeedbackRules::trusted_percent`](crate::model::FeedbackRules)). For a reported amount, that is a
+//!   share of the defined amount. For the remaining quota, it is a share of the effective amount per period,
+//!   or per refill time of a bucket.
+//! * Reports about calls that were permitted before an operator changed or resumed the resource are ignored.
+//!   So are reports without a permit, because the time of their call is unknown.
+//! * The vendor's remaining quota is compared with ours at the time of the grant, minus later grants. We
+//!   count every grant, even if its call has not arrived yet, so our figure never exceeds that of a vendor
+//!   that serves only us.
+//! * A remaining quota is ignored if its call was permitted more than a quarter of the period or refill time
+//!   ago, in another window, or before a call that has already been reported.
+//! * A single wrong figure must not stop all clients, so the trusted share also caps the debit for the
+//!   remaining quota, until a newer call confirms the figure.
 
 use super::{
     legacy_figures,
@@ -34,8 +37,9 @@ use crate::{
     state::{Counters, FigureSource, Permit, ResourceState},
 };
 
-/// If a limit has more than this many counters (one per key, consumer or subject), it is not lowered to an amount that the vendor
-/// reports. Lowering a limit converts all its counters at once, which would take too long.
+/// If a limit has more than this many counters (one per key, consumer or subject), it is not lowered to an
+/// amount that the vendor reports. Lowering a limit converts all its counters at once, which would take too
+/// long.
 const COUNTERS_MAX: usize = 10_000;
 
 /// Applies the limit amounts and remaining quotas in a vendor's response.
@@ -46,8 +50,8 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
     }
     for reported in &answer.limits {
         let Some(limit_index) = enforced_limit_index(state, &reported.limit) else { continue };
-        // Skip a limit that does not apply to the call's operation, because some vendors use the same headers for the limits of
-        // different operations. Log versions before 4 did not skip it.
+        // Skip a limit that does not apply to the call's operation, because some vendors use the same headers
+        // for the limits of different operations. Log versions before 4 did not skip it.
         let operation = call.caller.operation;
         let is_for_other_operation =
             !operation.is_empty() && !applies(&state.effective.limits[limit_index].operations, operation);
@@ -59,7 +63,8 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
         if let Some(amount) = reported.amount {
             adopt_amount(state, limit_index, amount, permit_id, source.as_ref(), call.log_version, now);
         }
-        // If this limit covers several LLM models, ignore a remaining quota that the vendor reports for just one of them.
+        // If this limit covers several LLM models, ignore a remaining quota that the vendor reports for just
+        // one of them.
         let is_of_one_model =
             source.is_some_and(|source| state.limits[limit_index].reported.has_several_models(&source));
         let is_first_report_of_call = !call.was_reported;
@@ -73,7 +78,8 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
     }
 }
 
-/// The account and the LLM model that the figures of a response describe. `None` under log versions that do not track them.
+/// The account and the LLM model that the figures of a response describe. `None` under log versions that do
+/// not track them.
 fn figure_source(call: &ReportedCall, answer: &VendorAnswer, scope: Scope) -> Option<FigureSource> {
     if call.log_version < LogVersion::LIMITS_FOLLOW_LATEST_VENDOR_REPORT {
         return None;
@@ -86,9 +92,11 @@ fn figure_source(call: &ReportedCall, answer: &VendorAnswer, scope: Scope) -> Op
     Some(FigureSource { account, model })
 }
 
-/// Lowers or raises a limit to the amount that the vendor reported, but keeps it between `least_amount` and the defined amount.
+/// Lowers or raises a limit to the amount that the vendor reported, but keeps it between `least_amount` and
+/// the defined amount.
 ///
-/// The reported amount is recorded even if it is not adopted, for status output and to recognise outdated reports.
+/// The reported amount is recorded even if it is not adopted, for status output and to recognise outdated
+/// reports.
 fn adopt_amount(
     state: &mut ResourceState,
     limit_index: usize,
@@ -98,14 +106,15 @@ fn adopt_amount(
     log_version: LogVersion,
     now: Stamp,
 ) {
-    // The result also reflects the amounts of other accounts and models. It is `None` if a newer permit has reported an amount.
+    // The result also reflects the amounts of other accounts and models. It is `None` if a newer permit has
+    // reported an amount.
     let Some(combined_amount) =
         state.limits[limit_index].reported.note_amount(reported_amount, source, permit_id, now.cluster)
     else {
         return;
     };
-    // `written_definition()` is the definition as the operator wrote it. `effective` is the enforced version, which may already be
-    // lowered.
+    // `written_definition()` is the definition as the operator wrote it. `effective` is the enforced version,
+    // which may already be lowered.
     let defined = &state.written_definition().limits[limit_index].kind;
     let in_force = &state.effective.limits[limit_index].kind;
     let least = least_amount(state, limit_index, source);
@@ -146,7 +155,8 @@ fn least_amount_for_budgets(resource: &Resource, limit: &Limit) -> u64 {
     least
 }
 
-/// Compares the vendor's remaining quota with our counter, and attributes the difference to use outside Tollgate.
+/// Compares the vendor's remaining quota with our counter, and attributes the difference to use outside
+/// Tollgate.
 fn apply_remaining(
     state: &mut ResourceState,
     limit_index: usize,
@@ -162,7 +172,8 @@ fn apply_remaining(
     let Counters::Rate(counters) = &state.limits[limit_index].counters else { return };
     let Some(counter) = counters.get(&scope_value) else { return };
 
-    // Compute how much less the vendor has left than we expect. An overdrawn (negative) counter yields no difference.
+    // Compute how much less the vendor has left than we expect. An overdrawn (negative) counter yields no
+    // difference.
     let params = state.counter_params(limit_index);
     let Some(expected) = expected_remaining(counter, params, permit, log_version, now) else { return };
     let undebited_use = u64::try_from(expected).unwrap_or(0).saturating_sub(remaining);
@@ -175,8 +186,8 @@ fn apply_remaining(
     }
 }
 
-/// The remaining quota that the vendor should report for the permit's call, according to our counter. `None` if the two cannot
-/// be compared, for example because the call is too old or belongs to an earlier window.
+/// The remaining quota that the vendor should report for the permit's call, according to our counter. `None`
+/// if the two cannot be compared, for example because the call is too old or belongs to an earlier window.
 fn expected_remaining(
     counter: &RateCounter,
     params: CounterParams,
@@ -193,7 +204,8 @@ fn expected_remaining(
         return None;
     }
 
-    // Use the amount that was left for this call, because the counter may have refilled since the vendor computed its figure.
+    // Use the amount that was left for this call, because the counter may have refilled since the vendor
+    // computed its figure.
     if log_version >= LogVersion::REMAINING_QUOTA_COMPARED_AT_GRANT
         && !crate::seeded_bug!("remaining-is-of-now")
     {
@@ -203,8 +215,8 @@ fn expected_remaining(
     }
 }
 
-/// The age of a permit beyond which its counter has changed too much for a comparison with the vendor's remaining quota. `None`
-/// for a concurrency limit or a leaky bucket, which have no quota to compare.
+/// The age of a permit beyond which its counter has changed too much for a comparison with the vendor's
+/// remaining quota. `None` for a concurrency limit or a leaky bucket, which have no quota to compare.
 fn max_comparable_age(kind: &LimitKind, log_version: LogVersion) -> Option<Nanos> {
     if matches!(kind, LimitKind::LeakyBucket(_)) {
         return None;

@@ -1,8 +1,9 @@
-//! Lowers the usable slots of a concurrency limit if the vendor seems to refuse calls because too many run at once. Only log
-//! entries before `LogVersion::CONTROLLER_RESTRICTS` use this code, so its behaviour must not change.
+//! Lowers the usable slots of a concurrency limit if the vendor seems to refuse calls because too many run at
+//! once. Only log entries before `LogVersion::CONTROLLER_RESTRICTS` use this code, so its behaviour must not
+//! change.
 //!
-//! `record_refusal` picks the limit that probably caused a refusal, and passes the evidence to that limit's `legacy_reduced_slots`,
-//! which decides on the number of slots. `record_served` passes successes to it.
+//! `record_refusal` picks the limit that probably caused a refusal, and passes the evidence to that limit's
+//! `legacy_reduced_slots`, which decides on the number of slots. `record_served` passes successes to it.
 
 use crate::{
     apply::{
@@ -52,7 +53,8 @@ pub(in crate::apply) fn record_served(
     }
 }
 
-/// Records a refusal. Returns `true` if it is handled by using fewer slots, so that the rate of grants need not be reduced.
+/// Records a refusal. Returns `true` if it is handled by using fewer slots, so that the rate of grants need
+/// not be reduced.
 pub(in crate::apply) fn record_refusal(
     state: &mut ResourceState,
     permits: &Permits,
@@ -77,7 +79,8 @@ pub(in crate::apply) fn record_refusal(
     // The slots of unanswered calls may have been freed too soon. If so, this keeps such slots for longer.
     state.durations.record_refusal(now.cluster);
     let Some(pool) = suspected_pool(state, id, permit, answer, now) else { return false };
-    // If at least 3 in 4 calls in flight have the refused operation or endpoint, the refusal is taken to concern all calls.
+    // If at least 3 in 4 calls in flight have the refused operation or endpoint, the refusal is taken to
+    // concern all calls.
     let action = call.caller.operation_or_endpoint();
     let others = pool.slots.held().filter(|(_, held)| held.permit != id).take(COMPARED_CALLS_MAX);
     let others: Vec<_> = others.filter_map(|(_, held)| permits.get(held.permit)).collect();
@@ -98,7 +101,8 @@ pub(in crate::apply) fn record_refusal(
     state.limits[limit_index].legacy_reduced_slots.record_refusal(&value, &refusal, now.cluster)
 }
 
-/// The fullest of the permit's concurrency limits, unless the response or the call's rate limits point to another cause.
+/// The fullest of the permit's concurrency limits, unless the response or the call's rate limits point to
+/// another cause.
 fn suspected_pool<'a>(
     state: &'a ResourceState,
     id: PermitId,
@@ -109,8 +113,8 @@ fn suspected_pool<'a>(
     let is_named = |limit_index| {
         answer.exhausted.iter().any(|name| enforced_limit_index(state, name) == Some(limit_index))
     };
-    // A limit fits if the response names it. If the response names none, the limit must count by each label, such as
-    // the subject, to which the vendor has confined its refusal.
+    // A limit fits if the response names it. If the response names none, the limit must count by each label,
+    // such as the subject, to which the vendor has confined its refusal.
     let fits_response = |pool: &Pool| {
         let limit = &state.effective.limits[pool.limit_index];
         let is_as_narrow = |label| limit.call_labels().any(|own| own == label);

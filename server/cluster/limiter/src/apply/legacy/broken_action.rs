@@ -1,4 +1,5 @@
-//! Keeps the calls of a broken operation or endpoint from using up a rate limit that other calls are waiting for.
+//! Keeps the calls of a broken operation or endpoint from using up a rate limit that other calls are waiting
+//! for.
 
 use super::adapt_slots::is_rate_spent;
 use crate::{

@@ -1,5 +1,5 @@
-//! How the limiter reacted to failed calls before [`LogVersion::CONTROLLER_RESTRICTS`]. Nodes need this code only to apply older log
-//! entries, so its behaviour must not change.
+//! How the limiter reacted to failed calls before [`LogVersion::CONTROLLER_RESTRICTS`]. Nodes need this code
+//! only to apply older log entries, so its behaviour must not change.
 
 mod adapt_slots;
 mod broken_action;
@@ -12,8 +12,8 @@ use crate::{
     state::{EndedCall, Permits, ResourceState},
 };
 
-/// Applies a call's outcome and the vendor's response to the resource. Returns the circuits that changed state.
-/// `newest_permit` is the last permit granted so far.
+/// Applies a call's outcome and the vendor's response to the resource. Returns the circuits that changed
+/// state. `newest_permit` is the last permit granted so far.
 pub(super) fn apply_feedback(
     state: &mut ResourceState,
     permits: &Permits,
@@ -56,8 +56,8 @@ pub(super) fn apply_feedback(
         // Delay an operation or endpoint that keeps failing, if other calls need its limit.
         broken_action::pause(state, call, now);
     }
-    // `answer` is `None` for releases that an older Tollgate version logged, because that version did not record vendors'
-    // responses.
+    // `answer` is `None` for releases that an older Tollgate version logged, because that version did not
+    // record vendors' responses.
     if let Some(answer) = answer {
         let has_lowered_slots = adapt_slots::record_refusal(state, permits, call, answer, is_retry, now);
         refusal::apply(state, call, answer, is_retry, has_lowered_slots, newest_permit, now);
@@ -69,8 +69,9 @@ pub(super) fn apply_feedback(
     circuit_changes
 }
 
-/// Records successes and 503s, and returns the outcome that circuit breakers and reduced rates count. That is the reported
-/// outcome, except that a 503 between successes becomes `Throttled`: the vendor is shedding load, and is not down.
+/// Records successes and 503s, and returns the outcome that circuit breakers and reduced rates count. That is
+/// the reported outcome, except that a 503 between successes becomes `Throttled`: the vendor is shedding
+/// load, and is not down.
 fn record_and_classify_outcome(
     state: &mut ResourceState,
     call: &ReportedCall,

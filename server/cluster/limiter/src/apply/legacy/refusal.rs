@@ -1,10 +1,11 @@
-//! Decides which calls must wait after the vendor has refused a call, and for how long. Only the replay of log entries from
-//! before [`LogVersion::CONTROLLER_RESTRICTS`] uses this.
+//! Decides which calls must wait after the vendor has refused a call, and for how long. Only the replay of
+//! log entries from before [`LogVersion::CONTROLLER_RESTRICTS`] uses this.
 //!
-//! The vendor's response determines the scope (the group of calls that must wait) if it names limits, or if the vendor's preset
-//! knows the scope. Otherwise the limits that apply to the call determine it: if all of them count only some calls, the vendor's
-//! limit is assumed to do so too. Failing that, the refusal starts with the narrowest scope, the call's operation or endpoint. It
-//! widens to the whole key when the vendor refuses a second operation or endpoint.
+//! The vendor's response determines the scope (the group of calls that must wait) if it names limits, or if
+//! the vendor's preset knows the scope. Otherwise the limits that apply to the call determine it: if all of
+//! them count only some calls, the vendor's limit is assumed to do so too. Failing that, the refusal starts
+//! with the narrowest scope, the call's operation or endpoint. It widens to the whole key when the vendor
+//! refuses a second operation or endpoint.
 
 use std::borrow::Cow;
 
@@ -21,20 +22,22 @@ use crate::{
     state::{Refusal, RefusalWait, ResourceState},
 };
 
-/// The group of calls that must wait after the vendor refused a call, such as all calls of one operation. It is used only if the
-/// refusal does not affect all calls with the same key.
+/// The group of calls that must wait after the vendor refused a call, such as all calls of one operation. It
+/// is used only if the refusal does not affect all calls with the same key.
 struct RefusalScope {
     calls: CallScope,
-    /// True if the group is only a guess. Neither the vendor's response nor the limits confirm it, so the vendor may in fact be
-    /// refusing all calls with this key.
+    /// True if the group is only a guess. Neither the vendor's response nor the limits confirm it, so the
+    /// vendor may in fact be refusing all calls with this key.
     is_inferred: bool,
-    /// Whether all calls of the key are paused if the vendor also refuses a second operation or endpoint. False if the vendor
-    /// limits each LLM model separately, because refusals for two models say nothing about a third.
+    /// Whether all calls of the key are paused if the vendor also refuses a second operation or endpoint.
+    /// False if the vendor limits each LLM model separately, because refusals for two models say nothing
+    /// about a third.
     may_widen: bool,
 }
 
-/// Applies the wait that the vendor's response asks for, and backs off if the response is a refusal. `has_lowered_slots`
-/// means that the refusal has already lowered the usable slots, so the rate stays as it is.
+/// Applies the wait that the vendor's response asks for, and backs off if the response is a refusal.
+/// `has_lowered_slots` means that the refusal has already lowered the usable slots, so the rate stays as it
+/// is.
 pub(in crate::apply) fn apply(
     state: &mut ResourceState,
     call: &ReportedCall,
@@ -70,8 +73,8 @@ pub(in crate::apply) fn apply(
         cost: call.cost,
         wait: match wait {
             Some(wait) => RefusalWait::Stated(wait),
-            // The vendor gave no retry time, but named exhausted limits that cover only some calls. Those limits are now blocked
-            // until they have room again, so no further pause is needed.
+            // The vendor gave no retry time, but named exhausted limits that cover only some calls. Those
+            // limits are now blocked until they have room again, so no further pause is needed.
             None if blocked.needs_no_wider_pause => RefusalWait::ByLimit,
             None => RefusalWait::Unstated,
         },
@@ -88,7 +91,8 @@ pub(in crate::apply) fn apply(
         None => Some(refusal.wait),
     };
 
-    // Third, slow down or pause the whole key. `ramp_up_after_pause` schedules the return to the full rate after a pause.
+    // Third, slow down or pause the whole key. `ramp_up_after_pause` schedules the return to the full rate
+    // after a pause.
     let ResourceState { effective: definition, availability, conditions, .. } = state;
     let mut key_paused_until = None;
     if let Some(wait) = wait_for_key {
@@ -117,8 +121,8 @@ pub(in crate::apply) fn apply(
     }
 }
 
-/// Drops the names of exhausted limits from a vendor's response that is about one LLM model. Those limits still have room for
-/// other models, so they must not decide which calls wait.
+/// Drops the names of exhausted limits from a vendor's response that is about one LLM model. Those limits
+/// still have room for other models, so they must not decide which calls wait.
 fn without_limits_of_model<'a>(call: &ReportedCall, answer: &'a VendorAnswer) -> Cow<'a, VendorAnswer> {
     let concerns_one_model = call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
         && answer.is_per_model
@@ -132,7 +136,8 @@ fn without_limits_of_model<'a>(call: &ReportedCall, answer: &'a VendorAnswer) ->
 
 /// The group of calls that must wait. `None` if the response concerns the whole key, or is no refusal.
 fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswer) -> Option<RefusalScope> {
-    // If a server error comes with a retry time, assume at first that only the failed operation or endpoint must wait.
+    // If a server error comes with a retry time, assume at first that only the failed operation or endpoint
+    // must wait.
     if call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
         && call.outcome == CallOutcome::ServerError
         && answer.wait.is_some()
@@ -149,8 +154,8 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
         return None;
     }
     let definition = &state.effective;
-    // Without a stored permit, the report may omit the call's operation, consumer or subject. Assume then that a limit that
-    // depends on the missing value may apply to the call.
+    // Without a stored permit, the report may omit the call's operation, consumer or subject. Assume then
+    // that a limit that depends on the missing value may apply to the call.
     let may_count = |limit: &&Limit| applies_to_call(limit, &call.caller, call.stored_permit.is_some());
     let enforced = || definition.limits.iter().filter(|limit| !limit.shadow);
     let applying = || enforced().filter(may_count);
@@ -190,9 +195,9 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
     })
 }
 
-/// Pauses the group of calls that the vendor's refusal applies to, such as the calls of one operation. Returns a wait if all
-/// calls with this key must pause: either the vendor has also refused another operation or endpoint, or the table of paused
-/// groups is full.
+/// Pauses the group of calls that the vendor's refusal applies to, such as the calls of one operation.
+/// Returns a wait if all calls with this key must pause: either the vendor has also refused another operation
+/// or endpoint, or the table of paused groups is full.
 fn pause_group(
     state: &mut ResourceState,
     call: &ReportedCall,
@@ -208,7 +213,8 @@ fn pause_group(
     let ResourceState { effective: definition, legacy_refused: refused, conditions, .. } = state;
     let wait_of_other_groups = refused.refused_beside(calls, now.cluster).filter(|_| *may_widen);
     let wait_of_other_groups = wait_of_other_groups.filter(|_| !crate::seeded_bug!("refusal-never-widens"));
-    // A pace of the whole key shows that the vendor's limit covers all of its calls, so this refusal is evidence for that pace.
+    // A pace of the whole key shows that the vendor's limit covers all of its calls, so this refusal is
+    // evidence for that pace.
     let is_key_backing_off = *may_widen
         && refusal.wait == RefusalWait::Unstated
         && call.log_version >= LogVersion::SLOWDOWNS_TRY_HIGHER_RATES
@@ -226,8 +232,8 @@ fn pause_group(
     ) {
         return Some(refusal.wait);
     }
-    // If the vendor has now refused two different operations or endpoints, pause all calls with this key. Use the shorter of the
-    // two waits.
+    // If the vendor has now refused two different operations or endpoints, pause all calls with this key. Use
+    // the shorter of the two waits.
     wait_of_other_groups.map(|other| match refusal.wait {
         RefusalWait::Stated(_) if other == Nanos::ZERO => RefusalWait::Unstated,
         RefusalWait::Stated(wait) => RefusalWait::Stated(wait.min(other)),

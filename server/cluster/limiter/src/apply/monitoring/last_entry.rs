@@ -1,5 +1,5 @@
-//! The events of the last applied entry, for the node's log output and the call history. They are not part of the state: equality
-//! ignores them, and clones start without them.
+//! The events of the last applied entry, for the node's log output and the call history. They are not part of
+//! the state: equality ignores them, and clones start without them.
 
 use crate::{
     apply::{
@@ -23,9 +23,11 @@ pub(crate) struct LastEntry {
     pub circuit_changes: Vec<CircuitChange>,
     /// The log entry's changes to the statistics of vendor calls.
     pub calls: Vec<CallChange>,
-    /// The changes to each consumer's use of quotas, which are resource-wide limits that take at least a day to refill.
+    /// The changes to each consumer's use of quotas, which are resource-wide limits that take at least a day
+    /// to refill.
     pub quotas: Vec<QuotaChange>,
-    /// The grants and the outcomes of calls, from which the leader's controller infers pauses and reduced rates.
+    /// The grants and the outcomes of calls, from which the leader's controller infers pauses and reduced
+    /// rates.
     pub call_events: Vec<CallEvent>,
     /// The limits that need a warning, because calls state no amount for their dimension, such as LLM tokens.
     pub uncounted: Vec<UncountedLimit>,
@@ -44,7 +46,8 @@ impl LastEntry {
         self.changed_instances.clear();
     }
 
-    /// Notes the amounts that a grant takes from quotas. Each demand is the amount that the request needs from one limit.
+    /// Notes the amounts that a grant takes from quotas. Each demand is the amount that the request needs
+    /// from one limit.
     pub fn record_quota_usage(
         &mut self,
         acquire: &Acquire,
@@ -66,7 +69,8 @@ impl LastEntry {
         }
     }
 
-    /// Subtracts a permit's debits from the quota statistics, before its release corrects them to the actual cost.
+    /// Subtracts a permit's debits from the quota statistics, before its release corrects them to the actual
+    /// cost.
     pub fn subtract_from_quotas(&mut self, state: &ResourceState, permit: &Permit) {
         self.change_quotas(state, permit, -1);
     }
@@ -134,7 +138,8 @@ pub(crate) fn granted_call(
     }
 }
 
-/// The change to the statistics of vendor calls when a permit is released. The permit's debits must already be corrected.
+/// The change to the statistics of vendor calls when a permit is released. The permit's debits must already
+/// be corrected.
 pub(crate) fn released_call(
     state: &ResourceState,
     permit: &Permit,
@@ -164,8 +169,9 @@ pub(crate) fn released_call(
     }
 }
 
-/// Whether the release has the outcome `Unknown` and a cost of 0, which means "unused" from log version 5 on. The proxy returns
-/// permits in this way, because the limiter can take `NotSent` as a sign that workers are too slow.
+/// Whether the release has the outcome `Unknown` and a cost of 0, which means "unused" from log version 5 on.
+/// The proxy returns permits in this way, because the limiter can take `NotSent` as a sign that workers are
+/// too slow.
 fn returns_unused_permit(release: &Release, log_version: LogVersion) -> bool {
     release.outcome == CallOutcome::Unknown
         && release.cost == Some(0)

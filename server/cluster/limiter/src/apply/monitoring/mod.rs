@@ -30,28 +30,32 @@ pub struct ResourceFigures {
     pub name: ResourceName,
     /// For an instance, the name of its template.
     pub template: Option<ResourceName>,
-    /// The usage of each limit in definition order, with the time that the limit takes to refill completely (`None` for slots). A
-    /// limit per key lists all keys. A limit per consumer or subject lists only its most used counter, without the name.
+    /// The usage of each limit in definition order, with the time that the limit takes to refill completely
+    /// (`None` for slots). A limit per key lists all keys. A limit per consumer or subject lists only its
+    /// most used counter, without the name.
     pub limits: Vec<(LimitFigures, Option<Nanos>)>,
-    /// The keys that cannot be used regardless of their limits, each with the reason. An empty key stands for a resource without
-    /// keys.
+    /// The keys that cannot be used regardless of their limits, each with the reason. An empty key stands for
+    /// a resource without keys.
     pub stopped: Vec<(Label, DenialReason)>,
-    /// The keys whose permits are granted at a reduced rate because of the vendor's feedback. An empty key stands for the whole
-    /// resource.
+    /// The keys whose permits are granted at a reduced rate because of the vendor's feedback. An empty key
+    /// stands for the whole resource.
     pub paced: Vec<(Label, PaceStatus)>,
     /// Whether any circuit breaker has counted recent failures, or is restricting calls.
     pub has_circuit_failures: bool,
-    /// The keys that are out of use because the vendor has rejected them, unless an operator has disabled them.
+    /// The keys that are out of use because the vendor has rejected them, unless an operator has disabled
+    /// them.
     pub rejected_keys: Vec<Label>,
-    /// The vendor may refuse only a group of calls, such as those of one operation or subject. This is the longest remaining
-    /// pause of any such group. Zero if the groups are only slowed down, and `None` if there are no such groups.
+    /// The vendor may refuse only a group of calls, such as those of one operation or subject. This is the
+    /// longest remaining pause of any such group. Zero if the groups are only slowed down, and `None` if
+    /// there are no such groups.
     pub refused_wait: Option<Nanos>,
     /// How much longer the vendor pauses every key of the resource. `None` if at least one key is not paused.
     pub vendor_wait: Option<Nanos>,
 }
 
 impl Limiter {
-    /// The name under which metrics and the history count a resource: the template's name for an instance, or else its own.
+    /// The name under which metrics and the history count a resource: the template's name for an instance, or
+    /// else its own.
     pub fn series_name<'a>(&'a self, name: &'a ResourceName) -> &'a ResourceName {
         self.template_of(name).unwrap_or(name)
     }
@@ -78,7 +82,8 @@ impl ResourcesCopy {
         self.limiter.resources.iter().map(|state| figures(state, self.limiter.now))
     }
 
-    /// The summary of an instance that was removed because it was idle. `None` if the name exists, or matches no template.
+    /// The summary of an instance that was removed because it was idle. `None` if the name exists, or matches
+    /// no template.
     pub fn figures_of_removed_instance(&self, name: &ResourceName) -> Option<ResourceFigures> {
         if self.limiter.resources.get(name).is_some() {
             return None;
@@ -162,8 +167,8 @@ fn stopped_keys(state: &ResourceState, keys: &[Label], now: Stamp) -> Vec<(Label
     stopped
 }
 
-/// The keys that the vendor has rejected, except for keys that an operator has taken out of use. A rejected key is the only
-/// client error that opens a circuit breaker.
+/// The keys that the vendor has rejected, except for keys that an operator has taken out of use. A rejected
+/// key is the only client error that opens a circuit breaker.
 fn rejected_keys(state: &ResourceState, conditions: &[VendorCondition], now: Stamp) -> Vec<Label> {
     let mut rejected = Vec::new();
     for condition in conditions {
@@ -181,14 +186,15 @@ fn rejected_keys(state: &ResourceState, conditions: &[VendorCondition], now: Sta
     rejected
 }
 
-/// How much longer all calls with this key are paused because of the vendor's responses. `None` if they are not paused.
+/// How much longer all calls with this key are paused because of the vendor's responses. `None` if they are
+/// not paused.
 fn vendor_wait(state: &ResourceState, key: &Label, now: Stamp) -> Option<Nanos> {
     let paused = state.restrictions.pause_of_key(key, now.cluster).and_then(|pause| pause.left);
     state.availability.vendor_wait(key, now.cluster).max(paused)
 }
 
-/// Returns the usage of one limit, and the time that it takes to refill completely. Names of consumers and subjects are
-/// removed, so that the number of metric series stays bounded.
+/// Returns the usage of one limit, and the time that it takes to refill completely. Names of consumers and
+/// subjects are removed, so that the number of metric series stays bounded.
 fn limit_figures(state: &ResourceState, limit_index: usize, now: Stamp) -> (LimitFigures, Option<Nanos>) {
     let limit = &state.effective.limits[limit_index];
     let is_per_key = limit.scope == Scope::Key;

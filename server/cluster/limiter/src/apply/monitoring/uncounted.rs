@@ -22,8 +22,8 @@ pub struct UncountedLimit {
     pub dimension: Dimension,
 }
 
-/// Records for each limit with a dimension whether a served call named an amount of it. Adds the limits that need a warning to
-/// `warnings`.
+/// Records for each limit with a dimension whether a served call named an amount of it. Adds the limits that
+/// need a warning to `warnings`.
 pub(crate) fn note(
     state: &mut ResourceState,
     permit: &Permit,

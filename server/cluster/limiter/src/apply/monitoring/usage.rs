@@ -1,4 +1,5 @@
-//! Usage reports for operators. They are computed from the current state, for a time that may be later than the last log entry.
+//! Usage reports for operators. They are computed from the current state, for a time that may be later than
+//! the last log entry.
 //!
 //! `value` is short for scope value. Amounts come from the effective definition.
 
@@ -10,8 +11,9 @@ use crate::{
 };
 
 impl Limiter {
-    /// The resource's usage at `stamp`. Lists at most `max_scope_values` counters per limit, least available first, and at most
-    /// `max_held` held slots. With a `scope_value`, limits per key, consumer or subject show only the counter of that value.
+    /// The resource's usage at `stamp`. Lists at most `max_scope_values` counters per limit, least available
+    /// first, and at most `max_held` held slots. With a `scope_value`, limits per key, consumer or subject
+    /// show only the counter of that value.
     pub fn usage(
         &self,
         stamp: Stamp,
@@ -83,8 +85,9 @@ impl Limiter {
         // Skip a slot whose permit record was evicted.
         let permit = self.permits.get(holder.permit)?;
         let slot = permit.slots.iter().find(|slot| (slot.limit, slot.index) == (limit_id, index))?;
-        // Derive the end of the lease from the time at which the slot is reclaimed. That does not work for a silent worker (one
-        // that has stopped sending heartbeats), whose slot may be reclaimed early, so read the end from its permit.
+        // Derive the end of the lease from the time at which the slot is reclaimed. That does not work for a
+        // silent worker (one that has stopped sending heartbeats), whose slot may be reclaimed early, so read
+        // the end from its permit.
         let is_silent = permit.silent_since.is_some();
         let lease_end = if is_silent { permit.ends_at } else { holder.reclaim_at - slot.kept_for };
         Some(HeldSlot {
@@ -104,8 +107,8 @@ impl Limiter {
     }
 }
 
-/// The usage of one limit. Lists the `max` counters with the least available, among those whose key, consumer or subject passes
-/// the filter `is_wanted`.
+/// The usage of one limit. Lists the `max` counters with the least available, among those whose key, consumer
+/// or subject passes the filter `is_wanted`.
 pub(crate) fn figures(
     state: &ResourceState,
     limit_index: usize,
@@ -118,8 +121,8 @@ pub(crate) fn figures(
     let vendor_reported = &state.limits[limit_index].reported;
     let (counters, counter_count) = match &state.limits[limit_index].counters {
         Counters::Rate(scoped) => {
-            // An idle counter may have been dropped although the vendor still blocks its key, consumer or subject. Report an
-            // unused counter in its place, so that the block is visible.
+            // An idle counter may have been dropped although the vendor still blocks its key, consumer or
+            // subject. Report an unused counter in its place, so that the block is visible.
             let fresh = RateCounter::fresh(params, now);
             let dropped = vendor_reported.restricted(now.cluster).filter(|value| scoped.get(value).is_none());
             let dropped: Vec<_> = dropped.map(|value| (value, &fresh)).collect();
@@ -154,7 +157,8 @@ fn rate_figures(
 ) -> CounterFigures {
     let limit_state = &state.limits[limit_index];
     let params = state.counter_params(limit_index);
-    // Log versions before 6 store the use by programs outside Tollgate in `reported`, and later versions in `by_others`.
+    // Log versions before 6 store the use by programs outside Tollgate in `reported`, and later versions in
+    // `by_others`.
     let refill_time = params.kind.full_refill_time().unwrap_or_default();
     let used_by_others = limit_state.by_others.amount(value, counter, params, now)
         + limit_state.reported.by_others(value, refill_time, now.cluster);

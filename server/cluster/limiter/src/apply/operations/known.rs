@@ -1,5 +1,5 @@
-//! Detects operations that a resource does not know, suggests the likely intended one, and rejects them if the resource is
-//! configured to.
+//! Detects operations that a resource does not know, suggests the likely intended one, and rejects them if
+//! the resource is configured to.
 
 use crate::model::{Label, Resource, UnknownOperations, Violation, glob::matches};
 
@@ -35,8 +35,8 @@ pub(crate) fn suggest_correction(resource: &Resource, operation: &str) -> Option
     Label::new(&meant?).ok()
 }
 
-/// Returns `operation` with one typo corrected, if it then matches `pattern`. Only the part before the first wildcard is
-/// compared: the pattern `contacts/*` corrects `contcts/42` to `contacts/42`.
+/// Returns `operation` with one typo corrected, if it then matches `pattern`. Only the part before the first
+/// wildcard is compared: the pattern `contacts/*` corrects `contcts/42` to `contacts/42`.
 fn correct_typo(pattern: &str, operation: &str) -> Option<String> {
     let before_wildcard = &pattern[..pattern.find(['*', '?']).unwrap_or(pattern.len())];
     let compared_len = if before_wildcard.len() == pattern.len() {
@@ -47,8 +47,8 @@ fn correct_typo(pattern: &str, operation: &str) -> Option<String> {
         let (last_slash, _) = operation.match_indices('/').nth(segments - 1)?;
         last_slash + 1
     } else {
-        // Suggest no correction if the wildcard starts in the middle of a path segment, as in `list-*`: the text before it is not
-        // a whole segment that could be compared.
+        // Suggest no correction if the wildcard starts in the middle of a path segment, as in `list-*`: the
+        // text before it is not a whole segment that could be compared.
         return None;
     };
 
@@ -60,8 +60,9 @@ fn correct_typo(pattern: &str, operation: &str) -> Option<String> {
     matches(pattern, &meant).then_some(meant)
 }
 
-/// Whether `given` differs from `known` by one missing, extra or wrong letter, or by two swapped neighbours. A different first
-/// letter is no typo, nor is any different digit: `patch` is not `batch`, and `v2/search` is not `v1/search`.
+/// Whether `given` differs from `known` by one missing, extra or wrong letter, or by two swapped neighbours.
+/// A different first letter is no typo, nor is any different digit: `patch` is not `batch`, and `v2/search`
+/// is not `v1/search`.
 fn is_typo(known: &str, given: &str) -> bool {
     let mut known = known.as_bytes();
     let mut given = given.as_bytes();

@@ -1,5 +1,5 @@
-//! Corrects the letter case of an operation to match its resource's definition, such as `Search` to `search`. The leader does
-//! this before a request is decided or logged, so `apply` can compare operations exactly.
+//! Corrects the letter case of an operation to match its resource's definition, such as `Search` to `search`.
+//! The leader does this before a request is decided or logged, so `apply` can compare operations exactly.
 //!
 //! A definition refers to operations by patterns, such as `search/**`.
 
@@ -14,12 +14,15 @@ use crate::{
 /// How an operation is spelt, compared with the definition of its resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Spelling {
-    /// The operation is used as it is, without a warning. It matches the definition, or the resource accepts unknown operations
-    /// and it does not look like a typo, or there is no operation or no resource to compare.
+    /// The operation is used as it is, without a warning. It matches the definition, or the resource accepts
+    /// unknown operations and it does not look like a typo, or there is no operation or no resource to
+    /// compare.
     Accepted,
-    /// The operation differs from the definition in letter case. Holds the corrected operation, to be used instead.
+    /// The operation differs from the definition in letter case. Holds the corrected operation, to be used
+    /// instead.
     Corrected(Label),
-    /// The resource does not know the operation, and this should be reported. Holds the likely intended operation, if any.
+    /// The resource does not know the operation, and this should be reported. Holds the likely intended
+    /// operation, if any.
     Unknown(Option<Label>),
 }
 
@@ -36,8 +39,9 @@ impl Limiter {
     }
 }
 
-/// Looks for a pattern that matches the operation apart from letter case. An operation that matches no pattern is `Unknown`,
-/// unless the resource accepts unknown operations and this one does not look like a typo.
+/// Looks for a pattern that matches the operation apart from letter case. An operation that matches no
+/// pattern is `Unknown`, unless the resource accepts unknown operations and this one does not look like a
+/// typo.
 fn spelling(resource: &Resource, operation: &str) -> Spelling {
     let mut first_correction = None;
     for pattern in resource.operation_patterns() {
@@ -62,8 +66,8 @@ fn spelling(resource: &Resource, operation: &str) -> Spelling {
     if accepts_unknown && suggestion.is_none() { Spelling::Accepted } else { Spelling::Unknown(suggestion) }
 }
 
-/// If the pattern matches the operation when the letter case of its literal prefix is ignored, returns the operation with that
-/// prefix spelt as in the pattern.
+/// If the pattern matches the operation when the letter case of its literal prefix is ignored, returns the
+/// operation with that prefix spelt as in the pattern.
 fn with_pattern_case<'o>(pattern: &str, operation: &'o str) -> Option<Cow<'o, str>> {
     let before_wildcard = &pattern[..pattern.find(['*', '?']).unwrap_or(pattern.len())];
     let (beginning, rest) = operation.split_at_checked(before_wildcard.len())?;

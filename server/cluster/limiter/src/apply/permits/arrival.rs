@@ -1,16 +1,17 @@
-//! Determines the latest time at which a call can have reached the vendor. A window limit counts the call for one period from
-//! that time.
+//! Determines the latest time at which a call can have reached the vendor. A window limit counts the call for
+//! one period from that time.
 //!
-//! When the permit is granted, that time is the end of the dispatch tolerance. If the vendor responds sooner, the time moves back
-//! to the end of the call. A client that knows when it sent the call can state the time in its release, even if it is after the
-//! tolerance.
+//! When the permit is granted, that time is the end of the dispatch tolerance. If the vendor responds sooner,
+//! the time moves back to the end of the call. A client that knows when it sent the call can state the time
+//! in its release, even if it is after the tolerance.
 //!
-//! A busy client can exceed the tolerance: it receives a permit in time, computes, and only then sends the call. Such a client
-//! also returns permits that became too old to use. After such returns, some calls that end after the tolerance are also counted
-//! from their end. That loses some throughput, but less than the vendor's refusals would.
+//! A busy client can exceed the tolerance: it receives a permit in time, computes, and only then sends the
+//! call. Such a client also returns permits that became too old to use. After such returns, some calls that
+//! end after the tolerance are also counted from their end. That loses some throughput, but less than the
+//! vendor's refusals would.
 //!
-//! [`note_release`] applies these rules. [`note_reported`] (for any outcome) and [`note_served`] (for a success) affect only
-//! windows that open with the first request.
+//! [`note_release`] applies these rules. [`note_reported`] (for any outcome) and [`note_served`] (for a
+//! success) affect only windows that open with the first request.
 
 use crate::{
     apply::Limiter,
@@ -18,24 +19,27 @@ use crate::{
     state::{Counters, Permit, ResourceState, counter_params_of},
 };
 
-/// How long a resource's clients are assumed to send calls late, after a client has returned a permit that was too old to use.
+/// How long a resource's clients are assumed to send calls late, after a client has returned a permit that
+/// was too old to use.
 const LATE_FOR: Nanos = Nanos::from_secs(60);
 
-/// A resource's `late_calls` is a score of how late its clients are. Each permit that is returned too old to use adds this
-/// constant, and each answered call subtracts 1. Clients count as late only while the score exceeds this constant.
+/// A resource's `late_calls` is a score of how late its clients are. Each permit that is returned too old to
+/// use adds this constant, and each answered call subtracts 1. Clients count as late only while the score
+/// exceeds this constant.
 ///
-/// So a single return, which may be a cancelled call, has no effect. Clients that return less than a tenth of their permits lose
-/// no throughput.
+/// So a single return, which may be a cancelled call, has no effect. Clients that return less than a tenth of
+/// their permits lose no throughput.
 const SCORE_PER_LATE_RETURN: u32 = 10;
 
-/// Whether the vendor has responded to the call. After a timeout or server error, a proxy or queue may still deliver the request
-/// to the vendor.
+/// Whether the vendor has responded to the call. After a timeout or server error, a proxy or queue may still
+/// deliver the request to the vendor.
 pub(crate) fn was_answered(outcome: CallOutcome) -> bool {
     matches!(outcome, CallOutcome::Ok | CallOutcome::ClientError | CallOutcome::Throttled)
 }
 
-/// When a permit is released, updates the time at which the limits assume that its call reached the vendor. Also detects clients
-/// that use their permits late. `arrived_within` is the client's upper bound on the time from the grant to the arrival.
+/// When a permit is released, updates the time at which the limits assume that its call reached the vendor.
+/// Also detects clients that use their permits late. `arrived_within` is the client's upper bound on the time
+/// from the grant to the arrival.
 pub(crate) fn note_release(
     state: &mut ResourceState,
     permit: &Permit,
@@ -77,8 +81,9 @@ fn count_debits_from(state: &mut ResourceState, permit: &Permit, latest_arrival:
     }
 }
 
-/// Whether an unused permit was returned because its client was too slow. A cancelled request also returns its permit, but does
-/// so at once. The threshold is half the dispatch tolerance, because clients give up on a permit before the tolerance ends.
+/// Whether an unused permit was returned because its client was too slow. A cancelled request also returns
+/// its permit, but does so at once. The threshold is half the dispatch tolerance, because clients give up on
+/// a permit before the tolerance ends.
 pub(crate) fn is_too_old_to_use(state: &ResourceState, permit: &Permit, now: Stamp) -> bool {
     let tolerance = tolerance_of(state, permit);
     !tolerance.is_zero() && now.cluster.since(permit.granted_at).0 > tolerance.0 / 2
@@ -97,8 +102,9 @@ fn note_late_return(state: &mut ResourceState, log_version: LogVersion, now: Sta
     state.late_at = Some(now.cluster);
 }
 
-/// Records that the outcome of the permit's call was reported. This matters for limits whose window opens with the first request:
-/// until the report, they assume that this first call reached the vendor and opened the vendor's window.
+/// Records that the outcome of the permit's call was reported. This matters for limits whose window opens
+/// with the first request: until the report, they assume that this first call reached the vendor and opened
+/// the vendor's window.
 pub(crate) fn note_reported(state: &mut ResourceState, permit: &Permit) {
     for debited in &permit.debits {
         if let Some(limit_index) = state.position(debited.limit)
@@ -111,8 +117,8 @@ pub(crate) fn note_reported(state: &mut ResourceState, permit: &Permit) {
     }
 }
 
-/// Records that the vendor has served the permit's call. For limits whose window opens with the first request, this proves that
-/// the vendor's window has opened by now.
+/// Records that the vendor has served the permit's call. For limits whose window opens with the first
+/// request, this proves that the vendor's window has opened by now.
 pub(crate) fn note_served(
     state: &mut ResourceState,
     permit: &Permit,
@@ -138,8 +144,9 @@ pub(crate) fn note_served(
     }
 }
 
-/// Returns the latest time at which a call that ends now can have reached the vendor. Window limits count the call for one period
-/// from that time. If this returns `None`, they keep counting it from the end of its dispatch tolerance.
+/// Returns the latest time at which a call that ends now can have reached the vendor. Window limits count the
+/// call for one period from that time. If this returns `None`, they keep counting it from the end of its
+/// dispatch tolerance.
 fn arrived_by(
     state: &ResourceState,
     permit: &Permit,
@@ -168,8 +175,8 @@ fn has_recent_late_return(state: &ResourceState, now: Stamp) -> bool {
 }
 
 impl Limiter {
-    /// Releases a permit now, but makes the limits count its call as if it had succeeded at the time `ends`. Used by the
-    /// simulation that estimates how long planned work takes.
+    /// Releases a permit now, but makes the limits count its call as if it had succeeded at the time `ends`.
+    /// Used by the simulation that estimates how long planned work takes.
     pub(crate) fn release_ahead(&mut self, id: PermitId, ends: Stamp) {
         if let Some(permit) = self.permits.get(id)
             && let Some(state) = self.resources.get_mut(&permit.resource)

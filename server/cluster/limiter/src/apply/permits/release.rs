@@ -1,5 +1,6 @@
-//! Releases a permit after its call: frees its concurrency slots, corrects its debits to the actual cost, and applies the
-//! vendor's response. A call that got no response keeps its slots for a while, because the vendor may still be working on it.
+//! Releases a permit after its call: frees its concurrency slots, corrects its debits to the actual cost, and
+//! applies the vendor's response. A call that got no response keeps its slots for a while, because the vendor
+//! may still be working on it.
 
 use super::{arrival, settle, waking};
 use crate::{
@@ -22,11 +23,11 @@ use crate::{
 };
 
 impl Limiter {
-    /// Releases a permit whose client disconnected before receiving it, and refunds its cost. Keeps the permit if the client has
-    /// since retried the request and received the same permit.
+    /// Releases a permit whose client disconnected before receiving it, and refunds its cost. Keeps the
+    /// permit if the client has since retried the request and received the same permit.
     ///
-    /// The check must happen here, in log order, because the retry may arrive concurrently on another connection or through
-    /// another node.
+    /// The check must happen here, in log order, because the retry may arrive concurrently on another
+    /// connection or through another node.
     pub(crate) fn give_back(&mut self, permit: PermitId) -> CommandResult {
         self.live_permit(permit)?;
         let was_received_by_retry = self.request_ids.was_replayed(permit);
@@ -36,7 +37,8 @@ impl Limiter {
         self.release(&Release::with_outcome(permit, CallOutcome::NotSent))
     }
 
-    /// Applies a `Release` command. Returns how long the permit was held, and whether a failed call may be retried.
+    /// Applies a `Release` command. Returns how long the permit was held, and whether a failed call may be
+    /// retried.
     pub(crate) fn release(&mut self, release: &Release) -> CommandResult {
         let now = self.now;
         let permit = self.live_permit(release.permit)?;
@@ -142,14 +144,16 @@ fn note_unserved_call(
     }
 }
 
-/// The client's upper bound on the time from the grant until the call reached the vendor. A client that got its permit only
-/// through a retry started measuring too late, so `held_for`, the time from the grant to the release, replaces its figure.
+/// The client's upper bound on the time from the grant until the call reached the vendor. A client that got
+/// its permit only through a retry started measuring too late, so `held_for`, the time from the grant to the
+/// release, replaces its figure.
 fn reliable_arrived_within(release: &Release, request_ids: &RequestIds, held_for: Nanos) -> Option<Nanos> {
     let stated = release.arrived_within?;
     Some(if request_ids.was_replayed(release.permit) { held_for } else { stated })
 }
 
-/// Records that the request's permit has ended. The id of an unsent call is forgotten, so that a retry gets a new decision.
+/// Records that the request's permit has ended. The id of an unsent call is forgotten, so that a retry gets a
+/// new decision.
 fn retire_request_id(request_ids: &mut RequestIds, release: &Release) {
     match release.outcome {
         CallOutcome::NotSent => request_ids.forget(release.permit),
@@ -157,8 +161,8 @@ fn retire_request_id(request_ids: &mut RequestIds, release: &Release) {
     }
 }
 
-/// Removes a permit from its resource's lists. A permit without a lease is listed as `settleable`, because it is stored only so
-/// that its cost can be corrected.
+/// Removes a permit from its resource's lists. A permit without a lease is listed as `settleable`, because it
+/// is stored only so that its cost can be corrected.
 fn unlist_permit(state: &mut ResourceState, id: PermitId, permit: &Permit) {
     if permit.leased {
         state.leased.remove(&id);
@@ -177,8 +181,8 @@ fn free_slots(state: &mut ResourceState, id: PermitId, permit: &Permit) {
     }
 }
 
-/// Corrects the permit's debits to the call's actual cost, and records the changes in `last_entry` for the statistics.
-/// Returns the cost that was debited before this correction.
+/// Corrects the permit's debits to the call's actual cost, and records the changes in `last_entry` for the
+/// statistics. Returns the cost that was debited before this correction.
 fn settle_and_record(
     state: &mut ResourceState,
     permit: &mut Permit,
@@ -201,7 +205,8 @@ fn settle_and_record(
     acquired_cost
 }
 
-/// Records how long a successful call took. These durations determine how long unanswered calls keep their slots.
+/// Records how long a successful call took. These durations determine how long unanswered calls keep their
+/// slots.
 fn learn_duration(
     state: &mut ResourceState,
     permits: &mut Permits,
@@ -219,7 +224,8 @@ fn learn_duration(
             state.durations.record_for_day(action, held_for, now.cluster);
         }
     }
-    // Once there is a first estimate of how long calls take, use it to free the slots of earlier unanswered calls sooner.
+    // Once there is a first estimate of how long calls take, use it to free the slots of earlier unanswered
+    // calls sooner.
     if !permit.slots.is_empty() && state.durations.has_just_enough_samples() {
         super::unanswered::apply_first_estimate(state, permits, now.cluster);
     }
@@ -239,7 +245,8 @@ fn remember_key(state: &mut ResourceState, id: PermitId, permit: &Permit, log_ve
 /// Removes an unsent call from the measured throughput, and from any reduced rate that it counted against.
 fn remove_from_rates(state: &mut ResourceState, call: &ReportedCall, permit: &Permit, now: ClusterTime) {
     state.conditions.refund_unsent(&permit.key, call.cost, permit.granted_at, now);
-    // The reduced rates of groups of calls are in `legacy_refused` before `LogVersion::CONTROLLER_RESTRICTS`, and then in `restrictions`.
+    // The reduced rates of groups of calls are in `legacy_refused` before `LogVersion::CONTROLLER_RESTRICTS`,
+    // and then in `restrictions`.
     if let Some(refused) = state.legacy_refused.get_mut() {
         refused.refund_unsent(&call.caller.scope(), call.cost, permit.granted_at, now);
     }

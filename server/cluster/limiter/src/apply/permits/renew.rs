@@ -1,5 +1,5 @@
-//! Renews a permit's lease. The lease limits how long the permit keeps its concurrency slots, so that the slots of a crashed
-//! worker become free again. A worker renews the lease while a long call runs.
+//! Renews a permit's lease. The lease limits how long the permit keeps its concurrency slots, so that the
+//! slots of a crashed worker become free again. A worker renews the lease while a long call runs.
 
 use crate::{
     apply::{Limiter, acquiring::request},
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl Limiter {
-    /// Extends the lease, and returns its remaining time. A renewal never shortens a lease, and fails if the lease has expired.
+    /// Extends the lease, and returns its remaining time. A renewal never shortens a lease, and fails if the
+    /// lease has expired.
     pub(crate) fn renew(&mut self, renew: &Renew) -> CommandResult {
         let now = self.now.cluster;
         let permit = if crate::seeded_bug!("no-fence-on-renew") {
@@ -33,8 +34,8 @@ impl Limiter {
             permit.ends_at.max(now + lease)
         };
 
-        // Extend everything that ends with the lease: the slots, a circuit breaker's test call, and the lock that keeps
-        // identical requests (those with the same coalesce key) from repeating the call.
+        // Extend everything that ends with the lease: the slots, a circuit breaker's test call, and the lock
+        // that keeps identical requests (those with the same coalesce key) from repeating the call.
         let resource = permit.resource.clone();
         let key = permit.key.clone();
         let granted_at = permit.granted_at;
@@ -69,11 +70,12 @@ impl Limiter {
     }
 }
 
-/// Returns the duration of a renewed lease, after checking `requested` against the permit's concurrency limits.
+/// Returns the duration of a renewed lease, after checking `requested` against the permit's concurrency
+/// limits.
 ///
-/// Without `requested`, the smallest default of those limits applies. A permit that has a coalesce key but no slots gets
-/// `COALESCED_LEASE_DEFAULT`. If the resource no longer has any of the permit's limits, the default is zero, which leaves the
-/// lease unchanged.
+/// Without `requested`, the smallest default of those limits applies. A permit that has a coalesce key but no
+/// slots gets `COALESCED_LEASE_DEFAULT`. If the resource no longer has any of the permit's limits, the
+/// default is zero, which leaves the lease unchanged.
 fn lease_duration(
     state: &ResourceState,
     permit: &Permit,

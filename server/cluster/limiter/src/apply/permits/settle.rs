@@ -1,5 +1,7 @@
-//! Corrects a permit's debits to what its call really cost. The caller's own figures count in full. The vendor's figures count
-//! only as far as [`FeedbackRules::trusted_percent`](crate::FeedbackRules::trusted_percent) allows, because they may be wrong.
+//! Corrects a permit's debits to what its call really cost. The caller's own figures count in full. The
+//! vendor's figures count only as far as
+//! [`FeedbackRules::trusted_percent`](crate::FeedbackRules::trusted_percent) allows, because they may be
+//! wrong.
 //!
 //! For example, a permit debits an estimated 1,000 LLM tokens and the call uses 300, so 700 are refunded.
 //! A limit without a dimension counts the call's plain cost, which is 1 by default.
@@ -41,8 +43,8 @@ impl<'a> VendorCosts<'a> {
         if log_version < LogVersion::VENDOR_COSTS_CORRECT_DEBITS {
             return VendorCosts { cost, refundable_limit: None, answer_for_dimensions: None };
         }
-        // The limit with the longest period probably counts billed credits. Shorter limits probably count requests, which
-        // include calls that were free.
+        // The limit with the longest period probably counts billed credits. Shorter limits probably count
+        // requests, which include calls that were free.
         let refundable_limit = if cost.is_some() { longest_without_dimension(state, permit) } else { None };
         VendorCosts { cost, refundable_limit, answer_for_dimensions: answer }
     }
@@ -92,7 +94,8 @@ pub(crate) fn on_release(
     }
 }
 
-/// Corrects the debits of a call that is still running, such as a stream whose first event states its input tokens.
+/// Corrects the debits of a call that is still running, such as a stream whose first event states its input
+/// tokens.
 pub(crate) fn on_report(
     state: &mut ResourceState,
     debits: &mut [Debited],
@@ -125,8 +128,8 @@ fn correct_debit(
     let amount_before = debited.debit.amount();
     limits[limit_index].settle(params, debited, settlement, now);
 
-    // A window that opens with the first request stops granting around its end once it is more than half full. A raised debit
-    // can make it that full.
+    // A window that opens with the first request stops granting around its end once it is more than half
+    // full. A raised debit can make it that full.
     if log_version >= LogVersion::EXTRA_COSTS_FILL_WINDOWS
         && debited.debit.amount() > amount_before
         && let Counters::Rate(counters) = &mut limits[limit_index].counters
@@ -136,7 +139,8 @@ fn correct_debit(
     }
 }
 
-/// The position of the enforced limit with the longest period, among those without a dimension that the permit has debited.
+/// The position of the enforced limit with the longest period, among those without a dimension that the
+/// permit has debited.
 fn longest_without_dimension(state: &ResourceState, permit: &Permit) -> Option<usize> {
     let limits = &state.effective.limits;
     let debited = permit.debits.iter().filter_map(|debited| state.position(debited.limit));
@@ -145,8 +149,9 @@ fn longest_without_dimension(state: &ResourceState, permit: &Permit) -> Option<u
     candidates.max_by_key(|limit_index| limits[*limit_index].kind.full_refill_time().unwrap_or(Nanos::ZERO))
 }
 
-/// Returns the amount to which the vendor's `stated` cost corrects a debit, or `None` to keep the debit. A single refund is at
-/// most `trusted_percent` of the limit. An extra charge is capped and recorded by `accept_extra_charge`.
+/// Returns the amount to which the vendor's `stated` cost corrects a debit, or `None` to keep the debit. A
+/// single refund is at most `trusted_percent` of the limit. An extra charge is capped and recorded by
+/// `accept_extra_charge`.
 fn accept_vendor_cost(
     state: &mut ResourceState,
     limit_index: usize,
@@ -160,7 +165,8 @@ fn accept_vendor_cost(
         None => {
             let definition = &state.effective;
             let amount = definition.limits[limit_index].kind.amount();
-            // Subtracting the untrusted share rounds the trusted share up, so that a limit of one credit can get it back.
+            // Subtracting the untrusted share rounds the trusted share up, so that a limit of one credit can
+            // get it back.
             let untrusted = percent_of(amount, 100 - definition.feedback.trusted_percent);
             let largest_refund = amount - untrusted;
             stated.max(acquired.saturating_sub(largest_refund))
@@ -169,8 +175,9 @@ fn accept_vendor_cost(
     (corrected != acquired).then_some(corrected)
 }
 
-/// Returns how much to debit of an `extra` amount that the vendor charged beyond the permit's debit. Also records that amount,
-/// because all extra charges in one period may add up to at most `trusted_percent` of the limit.
+/// Returns how much to debit of an `extra` amount that the vendor charged beyond the permit's debit. Also
+/// records that amount, because all extra charges in one period may add up to at most `trusted_percent` of
+/// the limit.
 fn accept_extra_charge(
     state: &mut ResourceState,
     limit_index: usize,
@@ -188,8 +195,8 @@ fn accept_extra_charge(
     limits[limit_index].reported.cap_extra_charge(scope_value, extra, max_per_period, period, now.cluster)
 }
 
-/// Debits the dimensions that the release or the vendor reports but the request did not name, such as output tokens. They are
-/// debited at the current time, by which the call has certainly arrived.
+/// Debits the dimensions that the release or the vendor reports but the request did not name, such as output
+/// tokens. They are debited at the current time, by which the call has certainly arrived.
 fn debit_new_dimensions(
     state: &mut ResourceState,
     permit: &Permit,
@@ -205,7 +212,8 @@ fn debit_new_dimensions(
     if amounts.is_empty() {
         return;
     }
-    // Find the limits to debit. The cost is 0, because the grant has already debited the limits without a dimension.
+    // Find the limits to debit. The cost is 0, because the grant has already debited the limits without a
+    // dimension.
     let cost = 0;
     let mut demands = Demands::new();
     request::collect_demands(
@@ -235,7 +243,8 @@ fn debit_limit_and_budget(state: &mut ResourceState, consumer: &Label, demand: &
     let LimitState { counters, shares, by_consumer, .. } = &mut limits[demand.limit];
     let Counters::Rate(counters) = counters else { return };
     let scope_value = &demand.scope_value;
-    // The limit's own counter is aligned with no other window. `change` recreates a counter that was dropped as idle.
+    // The limit's own counter is aligned with no other window. `change` recreates a counter that was dropped
+    // as idle.
     LimitCounter::unaligned(params).change(counters, scope_value, params, now, |counter, params| {
         counter.debit(params, demand.amount, now);
     });

@@ -1,8 +1,9 @@
-//! Reclaims the concurrency slots of *silent* workers, which have stopped sending heartbeats and may have crashed. The Raft
-//! leader watches the heartbeats of each worker's session, and proposes `MarkSilent` and `MarkAlive` commands.
+//! Reclaims the concurrency slots of *silent* workers, which have stopped sending heartbeats and may have
+//! crashed. The Raft leader watches the heartbeats of each worker's session, and proposes `MarkSilent` and
+//! `MarkAlive` commands.
 //!
-//! These commands only reschedule the freeing of slots. The permit can be renewed and released until its lease ends, because
-//! its worker may only be busy.
+//! These commands only reschedule the freeing of slots. The permit can be renewed and released until its
+//! lease ends, because its worker may only be busy.
 
 use super::unanswered::shorten_keep_times;
 use crate::{
@@ -13,12 +14,13 @@ use crate::{
 };
 
 impl Limiter {
-    /// Whether the permit's slots should be reclaimed if `session` stops sending heartbeats. A permit belongs to the session if
-    /// its request id starts with the session's id, and comes from the same `team`.
+    /// Whether the permit's slots should be reclaimed if `session` stops sending heartbeats. A permit belongs
+    /// to the session if its request id starts with the session's id, and comes from the same `team`.
     pub fn follows_session(&self, id: PermitId, team: Option<TokenId>, session: &SessionId) -> bool {
         let Some(permit) = self.permits.live(id, self.now.cluster) else { return false };
         let Some(request_id) = &permit.request_id else { return false };
-        // Exclude coalesced calls. Their lease also acts as a lock, which keeps identical requests from repeating the call.
+        // Exclude coalesced calls. Their lease also acts as a lock, which keeps identical requests from
+        // repeating the call.
         let has_only_slots = permit.leased && !permit.slots.is_empty() && permit.coalesce_key.is_none();
         has_only_slots && request_id.token() == team && request_id.as_str().starts_with(session.as_str())
     }
@@ -28,16 +30,17 @@ impl Limiter {
         self.permits.get(id).is_some()
     }
 
-    /// How much time the worker has left to send the permit's call. The deadline is the time of the grant plus the resource's
-    /// dispatch tolerance, or plus [`session::SEND_WITHIN`] if that is longer.
+    /// How much time the worker has left to send the permit's call. The deadline is the time of the grant
+    /// plus the resource's dispatch tolerance, or plus [`session::SEND_WITHIN`] if that is longer.
     pub fn time_to_send(&self, id: PermitId) -> Option<Nanos> {
         let permit = self.permits.get(id)?;
         let tolerance = self.resources.get(&permit.resource)?.effective.dispatch_tolerance;
         Some((permit.granted_at + tolerance.max(session::SEND_WITHIN)).since(self.now.cluster))
     }
 
-    /// Schedules the permit's slots to be freed when even a long call has ended. The limit's `unanswered_hold` setting, if
-    /// set, replaces that estimate. Each slot stays taken for at least the limit's `quarantine` setting, a safety delay.
+    /// Schedules the permit's slots to be freed when even a long call has ended. The limit's
+    /// `unanswered_hold` setting, if set, replaces that estimate. Each slot stays taken for at least the
+    /// limit's `quarantine` setting, a safety delay.
     pub(crate) fn mark_silent(&mut self, id: PermitId) -> CommandResult {
         let now = self.now.cluster;
         let permit = self.live_permit(id)?.clone();
@@ -66,15 +69,16 @@ impl Limiter {
                 }
             };
             let free_at = call_end.max(now + settings.quarantine);
-            // Keep the permit's record until the slot is free, because `unanswered_hold` can outlast the lease.
+            // Keep the permit's record until the slot is free, because `unanswered_hold` can outlast the
+            // lease.
             slot.kept_for = slot.kept_for.max(free_at.since(permit.ends_at));
             state.keep_until(id, slot, free_at);
         }
         Ok(CommandOutcome::Marked)
     }
 
-    /// Records that the permit's worker is alive. A running call then keeps its slots for its whole lease again, and a cancelled
-    /// call only for as long as recent calls took.
+    /// Records that the permit's worker is alive. A running call then keeps its slots for its whole lease
+    /// again, and a cancelled call only for as long as recent calls took.
     pub(crate) fn mark_alive(&mut self, id: PermitId) -> CommandResult {
         if let Some(call_end) = self.permits.take_end_if_alive(id)
             && let Some(permit) = self.permits.get(id)
@@ -93,8 +97,8 @@ impl Limiter {
         Ok(CommandOutcome::Marked)
     }
 
-    /// Replaces the slots that a permit has lost while its worker was silent. The call is running at the vendor, so
-    /// it counts even above the limit.
+    /// Replaces the slots that a permit has lost while its worker was silent. The call is running at the
+    /// vendor, so it counts even above the limit.
     pub(super) fn count_again(&mut self, id: PermitId) {
         let Some(permit) = self.permits.live(id, self.now.cluster) else { return };
         if permit.silent_since.is_none()

@@ -1,10 +1,10 @@
-//! Keeps the concurrency slots of calls that got no response, because the vendor may still be working on them. A slot stays
-//! taken for the limit's `unanswered_hold` if that is configured, and otherwise for a time estimated from earlier calls.
-//! A *try* is one attempt of a
-//! call, and all tries of a call have the same `CallId`.
+//! Keeps the concurrency slots of calls that got no response, because the vendor may still be working on
+//! them. A slot stays taken for the limit's `unanswered_hold` if that is configured, and otherwise for a time
+//! estimated from earlier calls. A *try* is one attempt of a call, and all tries of a call have the same
+//! `CallId`.
 //!
-//! A try and its retry can run at the vendor together, so each needs its own slot. To keep one broken call from taking all slots,
-//! its next retry waits while it holds [`TRIES_MAX`] of them.
+//! A try and its retry can run at the vendor together, so each needs its own slot. To keep one broken call
+//! from taking all slots, its next retry waits while it holds [`TRIES_MAX`] of them.
 
 use crate::{
     apply::{Limiter, acquiring::request::CallLabels},
@@ -27,7 +27,8 @@ impl Limiter {
             && !crate::seeded_bug!("unanswered-frees-at-once")
     }
 
-    /// Stores the permit of an unanswered call as ended, and keeps each of its slots until the call has probably ended too.
+    /// Stores the permit of an unanswered call as ended, and keeps each of its slots until the call has
+    /// probably ended too.
     pub(crate) fn keep_slots(&mut self, release: &Release, mut permit: Permit) {
         let id = release.permit;
         let now = self.now.cluster;
@@ -37,8 +38,8 @@ impl Limiter {
             permit.ends_if_alive = Some(probable_end.unwrap_or(permit.reclaimed_at()));
             probable_end = probable_end.and_then(|end| state.end_without_worker(&permit, end, now, now));
         }
-        // Find the latest time at which the call reached the vendor. Ignore `arrived_within` if the client got its permit only
-        // by repeating its request, because it may then have started measuring too late.
+        // Find the latest time at which the call reached the vendor. Ignore `arrived_within` if the client
+        // got its permit only by repeating its request, because it may then have started measuring too late.
         let arrived_by = match release.arrived_within {
             Some(within) if !self.request_ids.was_replayed(id) => now.min(permit.granted_at + within),
             _ => now,
@@ -54,7 +55,8 @@ impl Limiter {
             slot.kept_for = free_at.since(now);
             state.keep_until(id, slot, now + slot.kept_for);
         }
-        // Store the permit as ended. Clear its coalesce key, because an identical request may now make the call.
+        // Store the permit as ended. Clear its coalesce key, because an identical request may now make the
+        // call.
         permit.ends_at = now;
         permit.coalesce_key = None;
         permit.is_unanswered = true;
@@ -66,8 +68,9 @@ impl Limiter {
         self.permits.insert_ended(id, permit);
     }
 
-    /// Handles a report that a try has timed out or was cancelled, while the worker keeps the permit to wait for a late
-    /// response. The lease may expire without a release, so the limit's `unanswered_hold` starts now.
+    /// Handles a report that a try has timed out or was cancelled, while the worker keeps the permit to wait
+    /// for a late response. The lease may expire without a release, so the limit's `unanswered_hold` starts
+    /// now.
     pub(crate) fn note_unanswered_report(&mut self, report: &Report) {
         let now = self.now.cluster;
         let is_unanswered = matches!(report.outcome, CallOutcome::Timeout | CallOutcome::Unknown)
@@ -97,14 +100,14 @@ impl Limiter {
         }
     }
 
-    /// Whether the request is a retry that must wait for its call's earlier tries. A copy from [`dry_run`](Self::dry_run)
-    /// cannot answer this, because it has no earlier permits.
+    /// Whether the request is a retry that must wait for its call's earlier tries. A copy from
+    /// [`dry_run`](Self::dry_run) cannot answer this, because it has no earlier permits.
     pub fn waits_for_tries(&self, stamp: Stamp, acquire: &Acquire) -> bool {
         self.retry_waits_for(acquire, self.now.max(stamp).cluster).is_some()
     }
 
-    /// Returns how long a retry must wait, at most, for earlier tries of its call to free their slots. `None` if it need not
-    /// wait.
+    /// Returns how long a retry must wait, at most, for earlier tries of its call to free their slots. `None`
+    /// if it need not wait.
     pub(crate) fn retry_waits_for(&self, acquire: &Acquire, now: ClusterTime) -> Option<Nanos> {
         let call = acquire.call_id?;
         if crate::seeded_bug!("retries-take-all-slots") {
@@ -118,23 +121,25 @@ impl Limiter {
             for id in state.tries(call) {
                 let Some(permit) = self.permits.get(id) else { continue };
                 let left = permit.reclaimed_at().since(now);
-                // Count only the tries of the requesting team, because identical calls of different teams have the same call
-                // id.
+                // Count only the tries of the requesting team, because identical calls of different teams
+                // have the same call id.
                 if permit.team == acquire.team && !left.is_zero() {
                     times_left.push(left);
                 }
             }
         }
 
-        // The retry waits until fewer than `TRIES_MAX` tries remain. With 1, 5 and 9 s left, it waits for 5 s.
+        // The retry waits until fewer than `TRIES_MAX` tries remain. With 1, 5 and 9 s left, it waits for 5
+        // s.
         let last_to_wait_for = times_left.len().checked_sub(TRIES_MAX)?;
         let (_, wait, _) = times_left.select_nth_unstable(last_to_wait_for);
         Some(*wait)
     }
 }
 
-/// Frees the slots of unanswered calls and silent workers sooner, if possible. Runs once the resource has served enough calls
-/// for a first estimate of their duration, which was missing when those slots were scheduled to be freed.
+/// Frees the slots of unanswered calls and silent workers sooner, if possible. Runs once the resource has
+/// served enough calls for a first estimate of their duration, which was missing when those slots were
+/// scheduled to be freed.
 pub(crate) fn apply_first_estimate(state: &mut ResourceState, permits: &mut Permits, now: ClusterTime) {
     let ids: Vec<_> = state.leased.iter().map(|(id, ())| *id).collect();
     for id in ids {
@@ -166,7 +171,8 @@ fn revise_unanswered(state: &mut ResourceState, permits: &mut Permits, id: Permi
     shorten_keep_times(state, permits, id, call_end);
 }
 
-/// Frees the slots of a permit that was released without a response by `call_end`, unless `unanswered_hold` is set.
+/// Frees the slots of a permit that was released without a response by `call_end`, unless `unanswered_hold`
+/// is set.
 pub(super) fn shorten_keep_times(
     state: &mut ResourceState,
     permits: &mut Permits,
@@ -219,8 +225,8 @@ fn revise_silent(
 }
 
 impl ResourceState {
-    /// Records that the permit's call had no response at `running_at`, and returns when it has probably ended. `None` stands for
-    /// the end of its lease.
+    /// Records that the permit's call had no response at `running_at`, and returns when it has probably
+    /// ended. `None` stands for the end of its lease.
     pub(super) fn record_unanswered_and_estimate_end(
         &mut self,
         permit: &Permit,
@@ -251,8 +257,9 @@ impl ResourceState {
         )
     }
 
-    /// Raises `probable_end` for a call whose worker is gone, and which was last known to run at `running_at`. If the call had
-    /// outlived the longest call by then, its length is unknown, and `None` leaves it its lease.
+    /// Raises `probable_end` for a call whose worker is gone, and which was last known to run at
+    /// `running_at`. If the call had outlived the longest call by then, its length is unknown, and `None`
+    /// leaves it its lease.
     pub(super) fn end_without_worker(
         &self,
         permit: &Permit,
@@ -264,7 +271,8 @@ impl ResourceState {
         (running_at <= longest_end).then(|| longest_end.max(probable_end))
     }
 
-    /// When the permit's call ends if it was sent by `sent_by`, and is as long as the longest call of the last day.
+    /// When the permit's call ends if it was sent by `sent_by`, and is as long as the longest call of the
+    /// last day.
     fn end_of_longest_call(&self, permit: &Permit, sent_by: ClusterTime) -> Option<ClusterTime> {
         let action = CallLabels::from_permit(permit).operation_or_endpoint();
         let deadline = permit.granted_at + self.effective.dispatch_tolerance.max(session::SEND_WITHIN);
@@ -277,7 +285,8 @@ impl ResourceState {
         self.counter_params(self.position(slot.limit)?).kind.concurrency()
     }
 
-    /// The limit's `unanswered_hold` setting. If it is set, it replaces every estimate of the call's duration.
+    /// The limit's `unanswered_hold` setting. If it is set, it replaces every estimate of the call's
+    /// duration.
     fn configured_keep_time(&self, slot: &PermitSlot) -> Option<Nanos> {
         self.concurrency_limit_of(slot)?.unanswered_hold
     }

@@ -1,7 +1,9 @@
-//! Allows for a vendor that sleeps while it gets no calls, and counts the next calls only once it has woken up.
+//! Allows for a vendor that sleeps while it gets no calls, and counts the next calls only once it has woken
+//! up.
 //!
-//! Its window would then end later than ours. Only a response shows that the vendor is awake, so the calls that were granted
-//! before the first response count from that response. That costs one response time after each quiet time.
+//! Its window would then end later than ours. Only a response shows that the vendor is awake, so the calls
+//! that were granted before the first response count from that response. That costs one response time after
+//! each quiet time.
 
 use super::arrival::tolerance_of;
 use crate::{
@@ -12,11 +14,12 @@ use crate::{
 /// The shortest time without responses after which a vendor may be asleep.
 const QUIET_MIN: Nanos = Nanos::from_secs(60);
 
-/// A first response that takes longer is more likely that of a slow call, such as a report. Waiting for it would delay each batch.
+/// A first response that takes longer is more likely that of a slow call, such as a report. Waiting for it
+/// would delay each batch.
 const WAKING_MAX: Nanos = Nanos::from_secs(10);
 
-/// Records the response to the permit's call. Returns the time from the grant by which the vendor had counted the call, if the
-/// vendor was still waking up at the time `arrived_within`, or at the end of the tolerance.
+/// Records the response to the permit's call. Returns the time from the grant by which the vendor had counted
+/// the call, if the vendor was still waking up at the time `arrived_within`, or at the end of the tolerance.
 pub(super) fn note_response(
     state: &mut ResourceState,
     permit: &Permit,

@@ -1,4 +1,5 @@
-//! Property tests for requests with alternatives: fallback resources to use if the request's own resource has no room.
+//! Property tests for requests with alternatives: fallback resources to use if the request's own resource has
+//! no room.
 
 use proptest::prelude::*;
 
@@ -9,8 +10,8 @@ use super::{
 };
 use crate::{apply::Limiter, model::*};
 
-/// The result that the request would get from only the resource number `alternative`, where 0 is its own resource. The request
-/// id is removed, so that the limiter does not replay an earlier grant.
+/// The result that the request would get from only the resource number `alternative`, where 0 is its own
+/// resource. The request id is removed, so that the limiter does not replay an earlier grant.
 fn result_from_alternative(
     limiter: &Limiter,
     stamp: Stamp,

@@ -54,7 +54,8 @@ fn budget(name: &str, kind: &LimitKind, reserve_percent: u32) -> Budget {
     }
 }
 
-/// A resource with one limit, of which `crm` reserves `reserve` percent. `crm` and `sync` together reserve 80%.
+/// A resource with one limit, of which `crm` reserves `reserve` percent. `crm` and `sync` together reserve
+/// 80%.
 fn resource_with_reserves(kind: LimitKind, reserve: u32) -> Resource {
     let budgets = vec![budget("crm", &kind, reserve), budget("sync", &kind, 80 - reserve)];
     let limit = Limit::new(LimitName::new("limit").unwrap(), kind);
@@ -66,10 +67,11 @@ fn resource_with_reserves(kind: LimitKind, reserve: u32) -> Resource {
     }
 }
 
-/// Whether the reserve guarantees a grant of `amount` now, given the budget's earlier `grants`. `None` if the model does not cover
-/// this kind of limit.
+/// Whether the reserve guarantees a grant of `amount` now, given the budget's earlier `grants`. `None` if the
+/// model does not cover this kind of limit.
 fn fits_reserve(reserve: &LimitKind, grants: &[LiveGrant], amount: u64, now: Stamp) -> Option<bool> {
-    // Use the resource's dispatch tolerance. A window counts each call that much longer, because the call may arrive late.
+    // Use the resource's dispatch tolerance. A window counts each call that much longer, because the call may
+    // arrive late.
     let tolerance = Nanos::from_millis(1);
 
     // The length and the total amount of each interval from a grant until now, including the new grant.
@@ -152,7 +154,8 @@ proptest! {
                     let Some(permit) = permits.get(grant_index).copied() else { continue };
                     let (later, results) = apply_to_copy(&limiter, stamp, &[Command::GiveBack(permit)]);
                     limiter = later;
-                    // A late return may refund nothing to a rate limit, so the model keeps counting that grant.
+                    // A late return may refund nothing to a rate limit, so the model keeps counting that
+                    // grant.
                     if results[0].is_ok() {
                         crm_grants.retain(|grant| {
                             let is_fully_refundable = grant.at == stamp || grant.lease.is_some();
@@ -187,8 +190,8 @@ proptest! {
         }
     }
 
-    /// Checks in the usage report that each counter has at least as much available as the unused reserves of all budgets
-    /// together. `budgets/mod.rs` proves this invariant.
+    /// Checks in the usage report that each counter has at least as much available as the unused reserves of
+    /// all budgets together. `budgets/mod.rs` proves this invariant.
     #[test]
     fn the_available_capacity_of_a_limit_always_covers_all_unused_budget_reserves(mut log in random_log(permit_command(), 60)) {
         remove_causes_of_overdraft(&mut log);

@@ -1,6 +1,7 @@
 //! Checks request coalescing against a model that has no limits.
 //!
-//! The test applies random steps to a real limiter, and compares each response with the expected state of the key.
+//! The test applies random steps to a real limiter, and compares each response with the expected state of the
+//! key.
 
 use std::collections::BTreeMap;
 

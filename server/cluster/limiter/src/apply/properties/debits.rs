@@ -82,8 +82,8 @@ fn total_used(usage: &UsageByCounter, limit: &LimitName) -> u64 {
     usage.iter().filter(|((name, _), _)| name == limit).map(|(_, amounts)| amounts.used).sum()
 }
 
-/// Removes the token buckets that differ only by their margin for late calls. A grant from a refilled bucket starts that margin,
-/// which withholds up to half the capacity and is not refunded.
+/// Removes the token buckets that differ only by their margin for late calls. A grant from a refilled bucket
+/// starts that margin, which withholds up to half the capacity and is not refunded.
 fn exclude_late_call_margins(
     resource: &Resource,
     original: &mut UsageByCounter,

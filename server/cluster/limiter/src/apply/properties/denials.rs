@@ -1,4 +1,5 @@
-//! Checks that a denial has no side effects, that the leader can predict it, and that its retry time is exact.
+//! Checks that a denial has no side effects, that the leader can predict it, and that its retry time is
+//! exact.
 
 use proptest::prelude::*;
 
@@ -27,7 +28,8 @@ proptest! {
                 }
                 // The search for room may have dropped idle counters.
                 Err(CommandError::TooManyScopeValues { .. }) => without_command().permits == after.permits,
-                // `Kept` declines to take a permit back, because a retry of its request has received it since.
+                // `Kept` declines to take a permit back, because a retry of its request has received it
+                // since.
                 Ok(CommandOutcome::Denied(_) | CommandOutcome::Kept) | Err(_) => equal_except_digest(&without_command(), after),
                 Ok(_) => true,
             };

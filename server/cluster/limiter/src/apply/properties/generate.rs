@@ -1,7 +1,8 @@
-//! Generates random resources and commands. Names and amounts come from small sets, so that commands often affect each other.
+//! Generates random resources and commands. Names and amounts come from small sets, so that commands often
+//! affect each other.
 //!
-//! A value that is listed twice is twice as likely. An empty label means that the command names none, and `blue` and `green` are
-//! API keys.
+//! A value that is listed twice is twice as likely. An empty label means that the command names none, and
+//! `blue` and `green` are API keys.
 
 mod budget;
 mod feedback;
@@ -25,8 +26,8 @@ pub(super) struct LogEntry {
     pub commands: Vec<Command>,
 }
 
-/// A log that creates the resources `acme` and `zeta`, and continues with commands from the strategy `command`. It has at most
-/// `length` entries.
+/// A log that creates the resources `acme` and `zeta`, and continues with commands from the strategy
+/// `command`. It has at most `length` entries.
 pub(super) fn random_log(
     command: impl Strategy<Value = Command> + Clone,
     length: usize,
@@ -44,7 +45,8 @@ pub(super) fn random_log(
 
 /// Generates mostly commands about permits, and sometimes a change of a resource.
 pub(super) fn any_command() -> impl Strategy<Value = Command> + Clone {
-    // An update names the generation (version) that it expects to find. A deletion with generation 0 skips that check.
+    // An update names the generation (version) that it expects to find. A deletion with generation 0 skips
+    // that check.
     let update = (resource(), resource_name(), 0u64..4).prop_map(|(resource, name, generation)| {
         Command::from(UpdateResource {
             resource: Resource { name, ..resource },
@@ -60,7 +62,8 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> + Clone {
     prop_oneof![40 => permit_command(), 2 => update, 1 => delete, 1 => create]
 }
 
-/// Generates commands that leave the definitions unchanged: permit requests, renewals, releases, pauses and feedback.
+/// Generates commands that leave the definitions unchanged: permit requests, renewals, releases, pauses and
+/// feedback.
 pub(super) fn permit_command() -> impl Strategy<Value = Command> + Clone {
     let renew =
         (permit(), option::of(lease())).prop_map(|(permit, lease)| Command::Renew(Renew { permit, lease }));
@@ -101,7 +104,8 @@ fn release() -> impl Strategy<Value = Command> + Clone {
     )
 }
 
-/// Generates an operator's command or a vendor's pause. Resumes are as frequent as pauses, so that resources are often usable.
+/// Generates an operator's command or a vendor's pause. Resumes are as frequent as pauses, so that resources
+/// are often usable.
 fn pause_or_key_command() -> impl Strategy<Value = Command> + Clone {
     let target = || (resource_name(), label(&["", "blue", "green"]));
     let pause_duration = option::weighted(0.8, select(vec![1, 7, 900, 90_000]).prop_map(Nanos::from_millis));
@@ -165,7 +169,8 @@ pub(super) fn acquire() -> impl Strategy<Value = Acquire> + Clone {
     )
 }
 
-/// Generates the id of a team. These teams are never created, so they have no quota, but their use is still tracked.
+/// Generates the id of a team. These teams are never created, so they have no quota, but their use is still
+/// tracked.
 fn team() -> impl Strategy<Value = Option<TokenId>> + Clone {
     select(vec![None, Some(TokenId(1)), Some(TokenId(2))])
 }
@@ -216,8 +221,8 @@ pub(super) fn resource() -> impl Strategy<Value = Resource> + Clone {
     )
 }
 
-/// Names a limit after its kind, scope, dimension and index, such as `token_bucket-resource-cost-0`. A random update then often
-/// contains a compatible limit of the same name, which takes over the old counters.
+/// Names a limit after its kind, scope, dimension and index, such as `token_bucket-resource-cost-0`. A random
+/// update then often contains a compatible limit of the same name, which takes over the old counters.
 fn limit_name(index: usize, limit: &Limit) -> LimitName {
     let dimension = limit.dimension.as_ref().map_or("cost", |dimension| dimension.as_str());
     let scope = format!("{:?}", limit.scope).to_lowercase();

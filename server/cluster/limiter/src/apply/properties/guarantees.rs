@@ -1,4 +1,5 @@
-//! Checks the guarantee of each kind of limit by brute force: every run of consecutive grants must fit the limit.
+//! Checks the guarantee of each kind of limit by brute force: every run of consecutive grants must fit the
+//! limit.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,8 @@ struct GrantRecord {
 }
 
 impl GrantHistory {
-    /// Records a grant under each enforced limit that it debited. Shadow limits only count, so they may be exceeded.
+    /// Records a grant under each enforced limit that it debited. Shadow limits only count, so they may be
+    /// exceeded.
     fn record_grant(&mut self, resource: &Resource, acquire: &Acquire, grant: &Grant, at: Stamp) {
         for usage in grant.usage.iter().filter(|usage| !usage.shadow) {
             let limit = resource.limits.iter().find(|limit| limit.name == usage.limit).unwrap();
@@ -86,7 +88,8 @@ impl GrantHistory {
         grants.push(entry);
     }
 
-    /// Lowers a grant's amounts to its actual cost. A higher cost is ignored, because the guarantees do not cover it.
+    /// Lowers a grant's amounts to its actual cost. A higher cost is ignored, because the guarantees do not
+    /// cover it.
     fn record_release(&mut self, release: &Release) {
         for (limit, grants) in self.by_counter.values_mut() {
             for entry in grants.iter_mut().filter(|entry| entry.permit == release.permit) {

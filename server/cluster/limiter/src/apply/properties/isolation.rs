@@ -1,5 +1,5 @@
-//! Tests that tenants are isolated (guarantee S11). Two tenants each have an access token and a resource. The first tenant must
-//! get the same results whether or not the second tenant's commands are applied.
+//! Tests that tenants are isolated (guarantee S11). Two tenants each have an access token and a resource. The
+//! first tenant must get the same results whether or not the second tenant's commands are applied.
 
 use proptest::{collection::vec, prelude::*, sample::select};
 
@@ -58,7 +58,8 @@ fn build_command(tenant: TokenId, permits: &[PermitId], action: &Action) -> Opti
     })
 }
 
-/// Runs the steps, and returns the first tenant's results. Skips the actions of tenants that are not `active`.
+/// Runs the steps, and returns the first tenant's results. Skips the actions of tenants that are not
+/// `active`.
 fn first_tenants_results(resources: &[Resource], steps: &[Step], active: &[TokenId]) -> Vec<CommandResult> {
     let mut limiter = Limiter::new(LogVersion::LATEST);
     let mut stamp = START;
@@ -85,8 +86,8 @@ fn first_tenants_results(resources: &[Resource], steps: &[Step], active: &[Token
             if !grant.replayed {
                 own_permits.push(grant.permit);
             }
-            // Replace the permit id and the slot generations with the permit's index among the tenant's grants. Ids come from a
-            // global sequence, so they do depend on the other tenant.
+            // Replace the permit id and the slot generations with the permit's index among the tenant's
+            // grants. Ids come from a global sequence, so they do depend on the other tenant.
             let index = own_permits
                 .iter()
                 .position(|permit| *permit == grant.permit)

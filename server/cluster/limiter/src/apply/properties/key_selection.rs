@@ -26,7 +26,8 @@ proptest! {
             let position = |key: &Label| resource.keys.iter().position(|other| other == key);
             let chosen_headroom = headroom(before, stamp, &resource, &acquire, &grant.key);
 
-            // Every other key that could grant the request must have less room, or the same room and a later position.
+            // Every other key that could grant the request must have less room, or the same room and a later
+            // position.
             for key in resource.keys.iter().filter(|key| **key != grant.key) {
                 let pinned = Acquire { key: key.clone(), request_id: None, ..acquire.clone() };
                 let (_, results) = apply_to_copy(before, stamp, &[Command::from(pinned)]);

@@ -1,6 +1,8 @@
-//! Property tests of the whole limiter. Each submodule checks one topic, and this file holds their shared helpers.
+//! Property tests of the whole limiter. Each submodule checks one topic, and this file holds their shared
+//! helpers.
 //!
-//! Most tests generate a random log for the resources `acme` and `zeta`, and check an invariant after each command.
+//! Most tests generate a random log for the resources `acme` and `zeta`, and check an invariant after each
+//! command.
 //!
 //! For a longer search, run `PROPTEST_CASES=10000 cargo test`.
 
@@ -27,8 +29,8 @@ use self::generate::LogEntry;
 use super::Limiter;
 use crate::model::{LogVersion, *};
 
-/// The start time of every test: 7 March 2026, 16:13 UTC. The next day has only 23 hours in New York, because daylight saving
-/// time begins.
+/// The start time of every test: 7 March 2026, 16:13 UTC. The next day has only 23 hours in New York, because
+/// daylight saving time begins.
 const START: Stamp = Stamp { cluster: ClusterTime(0), wall: WallTime(1_772_900_000_000_000_000) };
 
 /// How many counters and slots a usage report may list. No test creates that many.
@@ -117,7 +119,8 @@ fn permit_request(command: &Command) -> Option<&Acquire> {
 fn new_grant<'a>(command: &Command, result: &'a CommandResult) -> Option<(Acquire, &'a Grant)> {
     match result {
         Ok(CommandOutcome::Granted(grant)) if !grant.replayed => {
-            // A request can name alternative resources. `choice` rewrites it for the resource that granted it.
+            // A request can name alternative resources. `choice` rewrites it for the resource that granted
+            // it.
             let acquire = permit_request(command)?.choice(grant.alternative)?.into_owned();
             Some((Acquire { alternatives: vec![], ..acquire }, grant))
         }

@@ -25,7 +25,8 @@ proptest! {
     #[test]
     fn pausing_a_resource_or_api_key_blocks_only_new_permits(log in random_log(permit_command(), ENTRIES_MAX)) {
         let mut model = AvailabilityModel::default();
-        // The commands that a pause must not affect: renewals of the first permits, and retries of granted requests.
+        // The commands that a pause must not affect: renewals of the first permits, and retries of granted
+        // requests.
         let mut repeatable: Vec<Command> =
             (0..RENEWED_PERMITS).map(|id| Command::Renew(Renew { permit: PermitId(id), lease: None })).collect();
         for_each_transition(&log, |Transition { before, stamp, command, result, after }| {
@@ -90,8 +91,8 @@ impl AvailabilityModel {
                 self.key_states.insert((resource, key), state);
             }
             Command::Report(report) => {
-                // Model only reports that certainly pause a whole key or resource. A report with a permit, a known outcome or a
-                // named limit may pause just some calls.
+                // Model only reports that certainly pause a whole key or resource. A report with a permit, a
+                // known outcome or a named limit may pause just some calls.
                 let Report { resource, key, permit: None, outcome: CallOutcome::Unknown, answer, .. } =
                     *report
                 else {
@@ -144,7 +145,8 @@ fn check_renewals_and_replays_match(
     Ok(())
 }
 
-/// Checks that an operator's command or a report has changed no permit, except the permit that the report is about.
+/// Checks that an operator's command or a report has changed no permit, except the permit that the report is
+/// about.
 fn check_permits_are_unchanged(
     without_command: &Limiter,
     after: &Limiter,
@@ -159,7 +161,8 @@ fn check_permits_are_unchanged(
         expected.note_report(id, failures.contains(&report.outcome));
 
         if let Some(reported) = after.permits.get(id) {
-            // Allow a report of a timeout to extend how long the permit keeps its slots, and to set its call id.
+            // Allow a report of a timeout to extend how long the permit keeps its slots, and to set its call
+            // id.
             if let Some(slots) = expected.slots_mut(id) {
                 slots.clone_from(&reported.slots);
             }
@@ -179,8 +182,8 @@ fn check_permits_are_unchanged(
     Ok(())
 }
 
-/// Checks that an operator's command or a report has changed no counter of the resource `name`, except where it is meant to.
-/// `without_command` is the state `before`, advanced to `stamp` without the command.
+/// Checks that an operator's command or a report has changed no counter of the resource `name`, except where
+/// it is meant to. `without_command` is the state `before`, advanced to `stamp` without the command.
 fn check_counters_are_unchanged(
     before: &Limiter,
     without_command: &Limiter,
@@ -195,7 +198,8 @@ fn check_counters_are_unchanged(
         _ => None,
     };
 
-    // Skip the check in three cases. First, a resume restores limits that were lowered to an amount that the vendor reported.
+    // Skip the check in three cases. First, a resume restores limits that were lowered to an amount that the
+    // vendor reported.
     let is_tightened = stored
         .as_ref()
         .is_some_and(|stored| stored.vendor.tightened.iter().any(|limit| limit.amount < limit.defined));
@@ -210,8 +214,8 @@ fn check_counters_are_unchanged(
 
     let mut expected = counter_usage(without_command, stamp, name);
     let mut actual = counter_usage(after, stamp, name);
-    // Exclude the limits that a report about a permit may change: limits whose dimension it states an amount for, and windows
-    // that open with their first request.
+    // Exclude the limits that a report about a permit may change: limits whose dimension it states an amount
+    // for, and windows that open with their first request.
     if let Some(report) = report
         && report.permit.is_some()
         && let Some(stored) = &stored

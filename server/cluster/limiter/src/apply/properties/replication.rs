@@ -1,4 +1,5 @@
-//! Checks the properties that replication relies on: snapshots preserve the state, and time never runs backwards.
+//! Checks the properties that replication relies on: snapshots preserve the state, and time never runs
+//! backwards.
 
 use proptest::prelude::*;
 

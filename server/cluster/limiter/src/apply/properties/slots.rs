@@ -1,6 +1,7 @@
 //! Checks that no slot has two holders, against a model that is built only from the limiter's results.
 //!
-//! A slot is one unit of a concurrency limit. Its generation is a fencing token, which must increase with each new holder.
+//! A slot is one unit of a concurrency limit. Its generation is a fencing token, which must increase with
+//! each new holder.
 
 use std::collections::BTreeMap;
 
@@ -80,8 +81,8 @@ impl SlotModel {
                 (resource, limit, value) == (&acquire.resource, &slot.limit, &scope_value)
                     && self.has_lease(**holder, now)
             });
-            // A limit with `counts_after` counts only calls that have run for that long, so it may have more holders than
-            // slots.
+            // A limit with `counts_after` counts only calls that have run for that long, so it may have more
+            // holders than slots.
             let holders_max =
                 if concurrency.counts_after.is_zero() { concurrency.slots as usize } else { usize::MAX };
             prop_assert!(holders.count() <= holders_max, "more than {holders_max} holders of {}", slot.limit);

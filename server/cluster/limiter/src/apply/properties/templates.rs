@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{Limiter, LogVersion, model::*};
 
-/// The command with each resource's name replaced. A definition that becomes a template gets the default rules for instances.
+/// The command with each resource's name replaced. A definition that becomes a template gets the default
+/// rules for instances.
 fn rename_resources(command: &Command, mut new_name: impl FnMut(&ResourceName) -> String) -> Command {
     let mut rename = |name: &mut ResourceName| *name = ResourceName::or_template(&new_name(name)).unwrap();
     let mut redefine = |resource: &mut Resource| {
@@ -39,22 +40,24 @@ fn rename_resources(command: &Command, mut new_name: impl FnMut(&ResourceName) -
     command
 }
 
-/// Removes the parts of a command for which an instance is allowed to differ from the directly defined resource in `direct`.
+/// Removes the parts of a command for which an instance is allowed to differ from the directly defined
+/// resource in `direct`.
 fn remove_allowed_differences(command: &Command, direct: &Limiter) -> Command {
     let mut command = command.clone();
     match &mut command {
         Command::CreateResource(resource, _) => {
-            // Allow the maximum number of counters, because the error for too many depends on which idle counters are still
-            // stored.
+            // Allow the maximum number of counters, because the error for too many depends on which idle
+            // counters are still stored.
             for limit in &mut resource.limits {
                 limit.max_scope_values = Limit::MAX_SCOPE_VALUES;
             }
         }
         Command::Report(report) => {
-            // Drop the id of an ended permit. An instance that was removed cannot tell whether such a report is outdated or a
-            // duplicate.
+            // Drop the id of an ended permit. An instance that was removed cannot tell whether such a report
+            // is outdated or a duplicate.
             report.permit.take_if(|permit| direct.holder(*permit).is_none());
-            // Clear this flag, because only instances fully trust the limit amounts that a vendor reports for one LLM model.
+            // Clear this flag, because only instances fully trust the limit amounts that a vendor reports for
+            // one LLM model.
             report.answer.is_per_model = false;
         }
         Command::Release(Release { answer: Some(answer), .. }) => answer.is_per_model = false,
@@ -96,7 +99,8 @@ proptest! {
             stamp = stamp.after(entry.elapsed);
             for command in &entry.commands {
                 let command = &remove_allowed_differences(command, &direct);
-                // One limiter defines `acme/tenant`, and the other the template `acme/*`. All other commands name `acme/tenant`.
+                // One limiter defines `acme/tenant`, and the other the template `acme/*`. All other commands
+                // name `acme/tenant`.
                 let last_segment = if matches!(command, Command::CreateResource(..)) { "*" } else { "tenant" };
                 let direct_command = rename_resources(command, |name| format!("{name}/tenant"));
                 let (next_direct, expected) = apply_to_copy(&direct, stamp, &[direct_command]);
@@ -114,7 +118,8 @@ proptest! {
         entries in vec((elapsed_time(), vec((any_command(), template_or_instance_name()), 1..12)), 1..20),
         seed_log in random_log(permit_command(), 2),
     ) {
-        // Every generated log begins by creating a random resource. Use that definition for the template `a/*`.
+        // Every generated log begins by creating a random resource. Use that definition for the template
+        // `a/*`.
         let create = rename_resources(&seed_log[0].commands[0], |_| "a/*".to_owned());
         let (mut limiter, _) = apply_to_copy(&Limiter::new(LogVersion::LATEST), START, &[create]);
         let mut stamp = START;
@@ -126,7 +131,8 @@ proptest! {
             prop_assert_eq!(&Limiter::decode(&limiter.encode()).unwrap(), &limiter);
         }
 
-        // Apply empty log entries until all template changes are processed. Then each instance must match its template.
+        // Apply empty log entries until all template changes are processed. Then each instance must match its
+        // template.
         while !limiter.templates.have_no_changes() {
             (limiter, _) = apply_to_copy(&limiter, stamp, &[]);
         }

@@ -1,7 +1,8 @@
 //! Tests that the remaining quota that a vendor reports never refunds Tollgate's own use of a limit.
 //!
-//! The limiter infers from these reports how much other programs have used, and debits or refunds that amount. A reference limiter
-//! gets the same grants but no reports, so it counts only our own use. The limiter must never count less than the reference.
+//! The limiter infers from these reports how much other programs have used, and debits or refunds that
+//! amount. A reference limiter gets the same grants but no reports, so it counts only our own use. The
+//! limiter must never count less than the reference.
 
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
@@ -129,8 +130,9 @@ proptest! {
                             let wait = denial.retry_after.unwrap();
                             prop_assert!(would_grant(&limiter, stamp.after(wait), &command));
                             prop_assert!(!would_grant(&limiter, stamp.after(Nanos(wait.0 - 1)), &command));
-                            // If only use by others blocks the request, it must soon be granted as a probe, which fetches the
-                            // quota. Skip runs that began with the older version, whose use by others may be only partly known.
+                            // If only use by others blocks the request, it must soon be granted as a probe,
+                            // which fetches the quota. Skip runs that began with the older version, whose use
+                            // by others may be only partly known.
                             if log_version == REFUNDING_VERSION && kind != Kind::Bucket && would_grant(&reference, stamp, &command) {
                                 let margin = Nanos::from_secs(5);
                                 prop_assert!(wait <= PROBE_INTERVAL + margin, "no probe in time: {denial:?}");
@@ -162,8 +164,8 @@ proptest! {
                 Step::UpgradeLogVersion => limiter.raise_log_version(LogVersion::EXTERNAL_USAGE_CAN_DECREASE),
             }
 
-            // Stop before a window that opens with its first request can end. Use by others can keep that window open, so the
-            // reference's later windows would differ.
+            // Stop before a window that opens with its first request can end. Use by others can keep that
+            // window open, so the reference's later windows would differ.
             let elapsed = stamp.cluster.since(START.cluster);
             if kind == Kind::FirstRequest && elapsed + Nanos::from_millis(STEP_WAIT_MAX_MS) >= PERIOD {
                 break;

@@ -1,14 +1,15 @@
 //! Keeps the caches of all proxies consistent, without storing their responses.
 //!
-//! A proxy reads the current version before it sends a request, and stores that version with the response. A write increments the
-//! version, and records the new version for the cache key prefixes that it affects. A response is valid while no prefix of its
-//! cache key has a later version.
+//! A proxy reads the current version before it sends a request, and stores that version with the response. A
+//! write increments the version, and records the new version for the cache key prefixes that it affects. A
+//! response is valid while no prefix of its cache key has a later version.
 //!
-//! A write is reported before it is sent, with the time for which it may be in flight. The responses that it affects are not
-//! cached during that time. So no stale response remains if the proxy is killed, or if the vendor applies the write after a
-//! timeout.
+//! A write is reported before it is sent, with the time for which it may be in flight. The responses that it
+//! affects are not cached during that time. So no stale response remains if the proxy is killed, or if the
+//! vendor applies the write after a timeout.
 //!
-//! A *result*, unlike such a response, is stored in the cluster itself (`coalesced`), so a write simply drops it.
+//! A *result*, unlike such a response, is stored in the cluster itself (`coalesced`), so a write simply drops
+//! it.
 
 use crate::{
     LogVersion,
@@ -33,7 +34,8 @@ enum Teams {
 }
 
 impl Limiter {
-    /// Reports which cached responses are still valid for the queried cache key. `None` if the resource does not exist.
+    /// Reports which cached responses are still valid for the queried cache key. `None` if the resource does
+    /// not exist.
     pub fn cache_status(&self, stamp: Stamp, query: &CacheQuery) -> Option<CacheStatus> {
         let resource = &query.resource;
         let now = self.now.max(stamp).cluster;
@@ -46,8 +48,9 @@ impl Limiter {
         })
     }
 
-    /// The hashes of the prefixes whose invalidation makes a response with this cache key stale. For `a/b/c`, these are the
-    /// empty prefix, `a/` and `a/b/`. Each prefix is hashed twice: for all teams, and for this team.
+    /// The hashes of the prefixes whose invalidation makes a response with this cache key stale. For `a/b/c`,
+    /// these are the empty prefix, `a/` and `a/b/`. Each prefix is hashed twice: for all teams, and for this
+    /// team.
     fn prefixes_of<'k>(
         &self,
         resource: &'k ResourceName,
@@ -59,7 +62,8 @@ impl Limiter {
         prefix_ends.flat_map(move |end| teams.map(|teams| hash(resource, teams, &key[..end])))
     }
 
-    /// Records that a proxy caches this resource's responses. Writes get versions only while a resource is watched in this way.
+    /// Records that a proxy caches this resource's responses. Writes get versions only while a resource is
+    /// watched in this way.
     pub(crate) fn watch_cache(&mut self, command: &WatchCache) -> CommandResult {
         self.resources.get(&command.resource).ok_or(CommandError::ResourceNotFound)?;
         self.invalidations.watch(command, self.now.cluster);
@@ -73,8 +77,9 @@ impl Limiter {
         let now = self.now.cluster;
         self.state_or_template(resource).ok_or(CommandError::ResourceNotFound)?;
 
-        // The reply states the version of the last prefix before and after this report, so that the proxy can detect whether
-        // another write has overlapped its own. The earlier version is unknown if another write may be in flight.
+        // The reply states the version of the last prefix before and after this report, so that the proxy can
+        // detect whether another write has overlapped its own. The earlier version is unknown if another
+        // write may be in flight.
         let last_prefix = report.prefixes.last().map_or("", CoalesceKey::as_str);
         let hashes: Vec<_> = self.prefixes_of(resource, report.team, last_prefix).collect();
         let is_only_write = self.invalidations.is_only_write(resource, &hashes, report.write_id, now);
@@ -92,8 +97,8 @@ impl Limiter {
         Ok(CommandOutcome::WriteReported(invalidated, versions))
     }
 
-    /// Drops the results that the cluster itself stores under the write's prefixes, and marks the responses in the proxies'
-    /// caches as stale. Returns the number of dropped results.
+    /// Drops the results that the cluster itself stores under the write's prefixes, and marks the responses
+    /// in the proxies' caches as stale. Returns the number of dropped results.
     fn invalidate_prefixes(&mut self, report: &WriteReport) -> u64 {
         let resource = &report.resource;
         let now = self.now.cluster;
@@ -121,14 +126,15 @@ impl Limiter {
         invalidated
     }
 
-    /// The oldest version that is valid for a cache key with these prefixes, or `None` if no proxy caches the resource.
+    /// The oldest version that is valid for a cache key with these prefixes, or `None` if no proxy caches the
+    /// resource.
     fn oldest_valid_version(&self, resource: &ResourceName, prefixes: &[PrefixHash]) -> Option<u64> {
         let validity = self.invalidations.validity(resource, prefixes.iter().copied(), self.now.cluster);
         validity.map(|validity| validity.oldest_valid_version)
     }
 
-    /// Applies an `InvalidateResults` command with a prefix to the responses in the proxies' disk caches too. This is needed
-    /// because proxies of version 0.3.0 send that command to announce a write to the vendor.
+    /// Applies an `InvalidateResults` command with a prefix to the responses in the proxies' disk caches too.
+    /// This is needed because proxies of version 0.3.0 send that command to announce a write to the vendor.
     pub(crate) fn invalidate_cached(&mut self, command: &InvalidateResults) {
         let CoalesceKeys::WithPrefix(prefix) = &command.keys else { return };
         if self.invalidations.is_watched(&command.resource, self.now.cluster) {
@@ -144,8 +150,8 @@ impl Limiter {
     }
 }
 
-/// Hashes a cache key prefix with FNV-1a. A collision only causes a cache miss. The hash ignores letter case, because some
-/// vendors ignore it in ids.
+/// Hashes a cache key prefix with FNV-1a. A collision only causes a cache miss. The hash ignores letter case,
+/// because some vendors ignore it in ids.
 fn hash(resource: &ResourceName, teams: Teams, prefix: &str) -> PrefixHash {
     let teams_tag = match teams {
         Teams::All => u64::MAX,

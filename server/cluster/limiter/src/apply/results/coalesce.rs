@@ -1,15 +1,15 @@
 //! Request coalescing: identical requests share a single call to the vendor.
 //!
-//! Among the requests with the same team, resource and coalesce key,
-//! one gets the permit. While it holds the permit, the others are denied, and can wait like any denied request. If the permit is
-//! released with a result, they get that result instead of a permit. If it is released without a result, or its lease and grace
-//! period expire, the next request gets a permit.
+//! Among the requests with the same team, resource and coalesce key, one gets the permit. While it holds the
+//! permit, the others are denied, and can wait like any denied request. If the permit is released with a
+//! result, they get that result instead of a permit. If it is released without a result, or its lease and
+//! grace period expire, the next request gets a permit.
 //!
-//! **Invariant:** at most one call per key is in flight. This also holds after an invalidation: the outdated call continues, but
-//! its result is not cached.
+//! **Invariant:** at most one call per key is in flight. This also holds after an invalidation: the outdated
+//! call continues, but its result is not cached.
 //!
-//! Each resource keeps its calls and results in `coalesced`. `result_ends` indexes the results of all resources by expiry, so the
-//! two must change together.
+//! Each resource keeps its calls and results in `coalesced`. `result_ends` indexes the results of all
+//! resources by expiry, so the two must change together.
 
 use crate::{
     apply::{Limiter, acquiring::acquire::Decision},
@@ -21,12 +21,13 @@ use crate::{
     state::{CachedResult, MAX_CALLS, MAX_RESULT_BYTES, Permit, ResourceState, ResultEnds},
 };
 
-/// The maximum number of expired results dropped per log entry, so that a mass expiry does not delay requests.
+/// The maximum number of expired results dropped per log entry, so that a mass expiry does not delay
+/// requests.
 const CLEARED_PER_ENTRY: usize = 512;
 
 impl Limiter {
-    /// Answers a request with the cached result of an identical call (one with the same coalesce key), or denies it while that
-    /// call is in flight. Returns `None` if this request should make the call.
+    /// Answers a request with the cached result of an identical call (one with the same coalesce key), or
+    /// denies it while that call is in flight. Returns `None` if this request should make the call.
     pub(crate) fn coalesce(
         &self,
         acquire: &Acquire,
@@ -64,10 +65,11 @@ impl Limiter {
         }
     }
 
-    /// Drops the cached results that the command selects, and marks matching calls in flight so that their results are not
-    /// cached. Returns the number of dropped results that had not expired yet.
+    /// Drops the cached results that the command selects, and marks matching calls in flight so that their
+    /// results are not cached. Returns the number of dropped results that had not expired yet.
     pub(crate) fn invalidate_results(&mut self, command: &InvalidateResults) -> CommandResult {
-        // `None` affects the results of all teams. `Some(None)` affects only the shared results, which belong to no team.
+        // `None` affects the results of all teams. `Some(None)` affects only the shared results, which belong
+        // to no team.
         let owner = command.team.map(|team| self.result_owner(team));
         self.state_or_template(&command.resource).ok_or(CommandError::ResourceNotFound)?;
         let Some(state) = self.resources.get_mut(&command.resource) else {
@@ -173,8 +175,8 @@ pub(crate) fn forget_results(ends: &mut ResultEnds, resource: &ResourceName, sta
     }
 }
 
-/// Validates the call result that a release wants to share with identical requests: the permit must have a coalesce key, the
-/// vendor must have responded, and the TTL must be in range.
+/// Validates the call result that a release wants to share with identical requests: the permit must have a
+/// coalesce key, the vendor must have responded, and the TTL must be in range.
 pub(crate) fn check_result(
     log_version: LogVersion,
     permit: &Permit,

@@ -1,5 +1,5 @@
-//! Lets the waiting queue try out grants and releases on a copy of one resource, before they go through the Raft log. The copy
-//! runs the same code as the real limiter, but never changes the replicated state.
+//! Lets the waiting queue try out grants and releases on a copy of one resource, before they go through the
+//! Raft log. The copy runs the same code as the real limiter, but never changes the replicated state.
 
 use crate::{
     apply::Limiter,
@@ -8,8 +8,9 @@ use crate::{
 };
 
 impl Limiter {
-    /// Returns a limiter that holds only a copy of this resource, on which the queue can try out commands before it proposes
-    /// them. It has no earlier permits or request ids. The copy is cheap, because counters are copied only when they change.
+    /// Returns a limiter that holds only a copy of this resource, on which the queue can try out commands
+    /// before it proposes them. It has no earlier permits or request ids. The copy is cheap, because counters
+    /// are copied only when they change.
     pub fn dry_run(&self, name: &ResourceName) -> Option<Limiter> {
         let state = self.resources.get(name)?;
         let mut resources = Resources::default();
@@ -25,8 +26,9 @@ impl Limiter {
         })
     }
 
-    /// Whether a permit was already granted under the request's id, so that the request will be replayed and debit nothing. A
-    /// copy from [`dry_run`](Self::dry_run) cannot answer this, because it has no request ids.
+    /// Whether a permit was already granted under the request's id, so that the request will be replayed and
+    /// debit nothing. A copy from [`dry_run`](Self::dry_run) cannot answer this, because it has no request
+    /// ids.
     pub fn is_repeated(&self, stamp: Stamp, acquire: &Acquire) -> bool {
         let now = self.now.max(stamp).cluster;
         acquire.request_id.as_ref().is_some_and(|id| self.request_ids.get(id, now).is_some())
@@ -38,8 +40,9 @@ impl Limiter {
         self.acquire(acquire, alternative..=alternative)
     }
 
-    /// Tries out the release of a permit on a copy from [`dry_run`](Self::dry_run), as of the time `stamp`. Ignores commands
-    /// other than `Release` and `GiveBack`. The copy has no earlier permits, so the permit is looked up in `original`.
+    /// Tries out the release of a permit on a copy from [`dry_run`](Self::dry_run), as of the time `stamp`.
+    /// Ignores commands other than `Release` and `GiveBack`. The copy has no earlier permits, so the permit
+    /// is looked up in `original`.
     pub fn dry_run_release(&mut self, stamp: Stamp, command: &Command, original: &Limiter) {
         let (Command::GiveBack(id) | Command::Release(Release { permit: id, .. })) = command else { return };
         // Ignore a `GiveBack` if a retried request has since received the permit, as the real limiter will.
@@ -50,7 +53,8 @@ impl Limiter {
         let Some(permit) = original.permits.get(*id) else { return };
         self.now = self.now.max(stamp);
         self.permits.insert(*id, permit.clone());
-        // Errors can be ignored: a release that fails here because the lease has expired will also fail when it is applied.
+        // Errors can be ignored: a release that fails here because the lease has expired will also fail when
+        // it is applied.
         let _ = match command {
             Command::Release(release) => self.release(release),
             _ => self.give_back(*id),

@@ -36,8 +36,9 @@ struct PossibleEffects {
 impl Limiter {
     /// The wait lines that the command may unblock. Call this before the command is applied.
     ///
-    /// For a resource with keys, the result always includes the lines of requests that accept any key. Such a request waits for
-    /// the key that was expected to have room first, but the command may free a different key for it.
+    /// For a resource with keys, the result always includes the lines of requests that accept any key. Such a
+    /// request waits for the key that was expected to have room first, but the command may free a different
+    /// key for it.
     pub fn freed_by(&self, command: &Command) -> Option<Freed> {
         match command {
             // A permit that never reached its client is refunded in full.
@@ -58,8 +59,8 @@ impl Limiter {
         let vendor_states_cost =
             answer.is_some_and(|answer| answer.cost.is_some() || !answer.amounts.is_empty());
         let is_refunded = release.outcome == CallOutcome::NotSent;
-        // From log version 3, a window can count an answered call from the time at which it ended, so its debit may expire
-        // sooner.
+        // From log version 3, a window can count an answered call from the time at which it ended, so its
+        // debit may expire sooner.
         let may_expire_sooner =
             self.log_version >= LogVersion::CALLS_COUNT_FROM_THEIR_END && was_answered(release.outcome);
 
@@ -70,7 +71,8 @@ impl Limiter {
         self.freed_by_permit(release.permit, may_change)
     }
 
-    /// The lines that a command about this permit may unblock. `None` if the permit or its resource is no longer stored.
+    /// The lines that a command about this permit may unblock. `None` if the permit or its resource is no
+    /// longer stored.
     fn freed_by_permit(&self, id: PermitId, may_change: PossibleEffects) -> Option<Freed> {
         let permit = self.permits.get(id)?;
         let state = self.resources.get(&permit.resource)?;
@@ -85,7 +87,8 @@ impl Limiter {
                 lines.extend(limit_line(state, debited.limit, &debited.scope_value));
             }
         }
-        // Add the counters that include use by programs outside Tollgate, because the vendor's response may lower that use.
+        // Add the counters that include use by programs outside Tollgate, because the vendor's response may
+        // lower that use.
         lines.extend(use_by_others::lines(state, &caller));
         lines.extend(throttled_lines(state, &caller, may_change.pace));
         if !lines.is_empty() {
@@ -104,8 +107,8 @@ impl Limiter {
 
     /// The lines that a feedback report may unblock.
     ///
-    /// A report about a circuit breaker's test call can allow another test call, or close the circuit. A report can also change
-    /// the reduced rate that applies after a vendor's refusal.
+    /// A report about a circuit breaker's test call can allow another test call, or close the circuit. A
+    /// report can also change the reduced rate that applies after a vendor's refusal.
     fn freed_by_report(&self, report: &Report) -> Option<Freed> {
         let state = self.resources.get(&report.resource)?;
         let Report { operation, key, consumer, subject, endpoint, .. } = report;
@@ -137,16 +140,16 @@ fn limit_line(state: &ResourceState, id: LimitId, scope_value: &Label) -> Option
     Some(WaitLine::Limit { limit: limit.name.clone(), scope_value: scope_value.clone(), budget: None })
 }
 
-/// The lines of the requests that wait for a circuit breaker's test call to finish. If `changes_pace` is set, also the lines of
-/// the requests that are slowed down after a vendor's refusal.
+/// The lines of the requests that wait for a circuit breaker's test call to finish. If `changes_pace` is set,
+/// also the lines of the requests that are slowed down after a vendor's refusal.
 fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: bool) -> Vec<WaitLine> {
     let key = caller.key;
     let mut scopes = Vec::new();
     if state.conditions.awaits_probes(key) || (changes_pace && state.conditions.is_paced(key)) {
         scopes.push(CallScope::of_key(key.clone()));
     }
-    // Add the groups of calls, such as one operation, that this call belongs to. Log versions before 6 store restricted groups
-    // in `legacy_refused`, and later ones in `restrictions`.
+    // Add the groups of calls, such as one operation, that this call belongs to. Log versions before 6 store
+    // restricted groups in `legacy_refused`, and later ones in `restrictions`.
     if changes_pace && !state.legacy_refused.is_empty() {
         scopes.extend(state.legacy_refused.of_call(&caller.scope()));
     }
@@ -156,7 +159,8 @@ fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: boo
     scopes.into_iter().flat_map(with_any_key).map(|calls| WaitLine::Throttled { calls }).collect()
 }
 
-/// The lines of the requests that accept any of the resource's keys. In a line, an empty label stands for any key.
+/// The lines of the requests that accept any of the resource's keys. In a line, an empty label stands for any
+/// key.
 fn any_key_lines(state: &ResourceState) -> Vec<WaitLine> {
     if state.effective.keys.is_empty() {
         return Vec::new();

@@ -6,8 +6,9 @@ use crate::{
 };
 
 impl Limiter {
-    /// The most that an exhausted limit can grant during a period of length `span` that starts when the limit has room again.
-    /// `None` for a concurrency limit, which has no such bound because slots can be released at any time.
+    /// The most that an exhausted limit can grant during a period of length `span` that starts when the limit
+    /// has room again. `None` for a concurrency limit, which has no such bound because slots can be released
+    /// at any time.
     pub fn most_granted_within(
         &self,
         resource: &ResourceName,
@@ -19,8 +20,8 @@ impl Limiter {
         let span = u128::from(span.0);
         let refill_time = u128::from(kind.full_refill_time()?.0);
 
-        // A window can grant its whole amount at the start of each period, and a bucket refills evenly. The `+ 1` is the
-        // period, or the unit, that is available at the very start of `span`.
+        // A window can grant its whole amount at the start of each period, and a bucket refills evenly. The
+        // `+ 1` is the period, or the unit, that is available at the very start of `span`.
         let most = if kind.is_window() {
             amount * (span.checked_div(refill_time)? + 1)
         } else {

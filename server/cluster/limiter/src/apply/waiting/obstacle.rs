@@ -23,7 +23,8 @@ use crate::{
     state::{Gate, ResourceState},
 };
 
-/// How often a waiting request is checked again if the vendor has refused it on one key and the other keys have no room.
+/// How often a waiting request is checked again if the vendor has refused it on one key and the other keys
+/// have no room.
 const RECHECK_INTERVAL: Nanos = Nanos::from_millis(100);
 
 /// What blocks a denied request.
@@ -31,16 +32,18 @@ const RECHECK_INTERVAL: Nanos = Nanos::from_millis(100);
 pub struct Obstacle {
     /// The wait line that the request joins.
     pub line: WaitLine,
-    /// How long until the queue should check the blocked request again. This is the exact time until it can be granted, if no
-    /// other command arrives. It may be shorter in cases where a release would not trigger a check. `None` if only an operator
-    /// can unblock the request.
+    /// How long until the queue should check the blocked request again. This is the exact time until it can
+    /// be granted, if no other command arrives. It may be shorter in cases where a release would not trigger
+    /// a check. `None` if only an operator can unblock the request.
     pub frees_in: Option<Nanos>,
 }
 
 impl Limiter {
-    /// For a request that this limiter denied at the time `stamp`, returns its wait line, and when that line may be unblocked.
+    /// For a request that this limiter denied at the time `stamp`, returns its wait line, and when that line
+    /// may be unblocked.
     pub fn obstacle(&self, stamp: Stamp, denial: &Denial, acquire: &Acquire) -> Obstacle {
-        // Handle a retry that waits for earlier attempts of its call to free their slots. Only retries have a `call_id`.
+        // Handle a retry that waits for earlier attempts of its call to free their slots. Only retries have a
+        // `call_id`.
         if let Some(call) = acquire.call_id
             && denial.reason == DenialReason::CallUnderWay
             && let Some(wait) = self.retry_waits_for(acquire, self.now.max(stamp).cluster)
@@ -59,8 +62,9 @@ impl Limiter {
         if is_key_unavailable && accepts_any_key {
             obstacle = self.obstacle_for_any_key(state, acquire, now, obstacle);
         }
-        // Give a paused retry its own line, or it would block new calls, which go first to test whether the vendor is back.
-        // A retry that waits for a limit of another key stays in that limit's line, to get the capacity that is released there.
+        // Give a paused retry its own line, or it would block new calls, which go first to test whether the
+        // vendor is back. A retry that waits for a limit of another key stays in that limit's line, to get
+        // the capacity that is released there.
         if let Some(call) = acquire.call_id
             && !matches!(obstacle.line, WaitLine::Limit { .. })
             && let DenialReason::Paused { key, .. } = &denial.reason
@@ -74,12 +78,13 @@ impl Limiter {
         separate_if_refused_on_a_key(state, acquire, now, obstacle)
     }
 
-    /// Chooses where in the queue a request waits, and for how long, if it accepts any key and was denied because a key is
-    /// unavailable.
+    /// Chooses where in the queue a request waits, and for how long, if it accepts any key and was denied
+    /// because a key is unavailable.
     ///
-    /// All requests that wait for an unavailable key share one wait line, whatever else blocks them. So if another key is
-    /// available but has an exhausted limit, the request waits for that limit instead, even if an unavailable key would be usable
-    /// sooner. The request is also checked again when the first unavailable key becomes available.
+    /// All requests that wait for an unavailable key share one wait line, whatever else blocks them. So if
+    /// another key is available but has an exhausted limit, the request waits for that limit instead, even if
+    /// an unavailable key would be usable sooner. The request is also checked again when the first
+    /// unavailable key becomes available.
     fn obstacle_for_any_key(
         &self,
         state: &ResourceState,
@@ -106,8 +111,8 @@ impl Limiter {
         Obstacle { line, frees_in }
     }
 
-    /// Maps the reason of a denial to a wait line. `obstacle` refines the result for retries and for requests that accept any
-    /// key.
+    /// Maps the reason of a denial to a wait line. `obstacle` refines the result for retries and for requests
+    /// that accept any key.
     fn basic_obstacle(&self, denial: &Denial, acquire: &Acquire) -> Obstacle {
         if denial.reason == DenialReason::CallUnderWay
             && let Some(key) = self.team_coalesce_key(acquire)
@@ -115,8 +120,8 @@ impl Limiter {
             return Obstacle { line: WaitLine::Call { key }, frees_in: denial.retry_after };
         }
         let requested_key = acquire.key.clone();
-        // Find the details of the limit that caused the denial. If it is listed several times, take the entry with the longest
-        // wait.
+        // Find the details of the limit that caused the denial. If it is listed several times, take the entry
+        // with the longest wait.
         let denying_limit = denial.limit.as_ref().and_then(|limit| {
             let exhausted = denial.exhausted.iter().filter(|exhausted| exhausted.limit == *limit);
             exhausted.max_by_key(|exhausted| exhausted.retry_after)
@@ -160,9 +165,9 @@ impl Limiter {
         }
     }
 
-    /// Chooses whether a request waits with all others that the limit blocks (the shared wait line), or only with those of its
-    /// budget. If the budget reserves a part of the limit, the request waits in the budget's line, because requests ahead of it
-    /// in the shared line would keep it from using that reserve.
+    /// Chooses whether a request waits with all others that the limit blocks (the shared wait line), or only
+    /// with those of its budget. If the budget reserves a part of the limit, the request waits in the
+    /// budget's line, because requests ahead of it in the shared line would keep it from using that reserve.
     fn limit_or_share_obstacle(&self, acquire: &Acquire, exhausted: &ExhaustedLimit) -> Obstacle {
         let resource = self.definition(&acquire.resource);
         let budget = resource.and_then(|resource| budget_of(resource, &acquire.consumer));
@@ -173,8 +178,8 @@ impl Limiter {
         self.limit_obstacle(acquire, exhausted, budget_with_reserve.map(|budget| budget.name.clone()))
     }
 
-    /// Makes the request wait for the exhausted counter, or for `budget`'s share of it. For a per-key limit, all requests that
-    /// accept any key share one line, which has an empty scope value.
+    /// Makes the request wait for the exhausted counter, or for `budget`'s share of it. For a per-key limit,
+    /// all requests that accept any key share one line, which has an empty scope value.
     fn limit_obstacle(
         &self,
         acquire: &Acquire,
@@ -190,8 +195,8 @@ impl Limiter {
     }
 }
 
-/// The wait line for a group of `calls`, or for all calls if that is `None`. An empty `blocked_key` means that the whole resource
-/// is affected, so the requests for all keys share one line.
+/// The wait line for a group of `calls`, or for all calls if that is `None`. An empty `blocked_key` means
+/// that the whole resource is affected, so the requests for all keys share one line.
 fn throttled_line(blocked_key: &Label, calls: Option<&CallScope>, requested_key: Label) -> WaitLine {
     let key = if blocked_key.is_empty() { Label::default() } else { requested_key };
     let calls = match calls {
@@ -202,8 +207,8 @@ fn throttled_line(blocked_key: &Label, calls: Option<&CallScope>, requested_key:
 }
 
 /// Moves a request that accepts any key to a separate wait line if the vendor has refused its kind of call on
-/// one of the keys. For example, if searches are refused on key A, a search that waits for key B must not block other calls that
-/// could use key A.
+/// one of the keys. For example, if searches are refused on key A, a search that waits for key B must not
+/// block other calls that could use key A.
 fn separate_if_refused_on_a_key(
     state: &ResourceState,
     acquire: &Acquire,

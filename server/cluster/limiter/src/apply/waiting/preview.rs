@@ -1,7 +1,9 @@
-//! Shows the waiting queue which capacity a request would use, so that it does not overtake requests that wait for that capacity.
+//! Shows the waiting queue which capacity a request would use, so that it does not overtake requests that
+//! wait for that capacity.
 //!
-//! For example, a search may fit now, but use 1 unit of a daily limit for which a large export is waiting. The preview lists
-//! that unit with the daily limit's wait line. The real decision is made by the same code when the request is applied.
+//! For example, a search may fit now, but use 1 unit of a daily limit for which a large export is waiting.
+//! The preview lists that unit with the daily limit's wait line. The real decision is made by the same code
+//! when the request is applied.
 
 use smallvec::SmallVec;
 
@@ -32,19 +34,20 @@ pub struct Passage {
     /// The amount debited. At least 1.
     pub amount: u64,
     /// How long until the request fits in the reserve of its consumer's budget. From then on, it can bypass
-    /// the requests that wait in `line`. `None` if it will never fit. Also `None` unless `line` is a limit's wait line for all
-    /// consumers.
+    /// the requests that wait in `line`. `None` if it will never fit. Also `None` unless `line` is a limit's
+    /// wait line for all consumers.
     pub covered_in: Option<Nanos>,
-    /// The time until the request's turn at this limit. Zero unless the request [takes turns](Limiter::takes_turns).
+    /// The time until the request's turn at this limit. Zero unless the request [takes
+    /// turns](Limiter::takes_turns).
     pub turn_in: Nanos,
 }
 
 impl Limiter {
-    /// Computes what would happen to a request at the time `stamp`, without changing any state. `alternative` selects the
-    /// resource: 0 is the request's own.
+    /// Computes what would happen to a request at the time `stamp`, without changing any state. `alternative`
+    /// selects the resource: 0 is the request's own.
     ///
-    /// Returns either the denial, or the amounts of capacity that a grant would use. That list is empty for a retry of a granted
-    /// request, and for a request that gets a cached result.
+    /// Returns either the denial, or the amounts of capacity that a grant would use. That list is empty for a
+    /// retry of a granted request, and for a request that gets a cached result.
     ///
     /// # Errors
     ///
@@ -64,8 +67,8 @@ impl Limiter {
         }
     }
 
-    /// The capacity that a planned grant would use. Reduced rates and circuit breakers' test calls are listed first, and then
-    /// limits.
+    /// The capacity that a planned grant would use. Reduced rates and circuit breakers' test calls are listed
+    /// first, and then limits.
     fn planned_passages(&self, acquire: &Acquire, alternative: u32, plan: &Plan, now: Stamp) -> Vec<Passage> {
         let Some(choice) = acquire.choice(alternative) else { return Vec::new() };
         let Some(state) = self.resources.get(&choice.resource) else { return Vec::new() };
@@ -78,9 +81,9 @@ impl Limiter {
     }
 }
 
-/// After refusals or failures, permits may be rationed for the resource, a key or a kind of call. Lists each such restriction
-/// that applies to this call, as capacity that the call uses. A restriction of one key is listed twice: for requests that name
-/// that key, and for requests that accept any key.
+/// After refusals or failures, permits may be rationed for the resource, a key or a kind of call. Lists each
+/// such restriction that applies to this call, as capacity that the call uses. A restriction of one key is
+/// listed twice: for requests that name that key, and for requests that accept any key.
 fn throttled_passages(
     state: &ResourceState,
     caller: &CallLabels,
@@ -115,8 +118,9 @@ fn throttled_passages(
 /// Lists the amounts that a request uses of each enforced limit, each with the wait line in which other
 /// requests wait for that capacity.
 ///
-/// One limit can have several entries. The line for all consumers is listed unless the request fits in its budget's reserve. The budget's own line is listed if the budget has a share of the limit. For a per-key limit, each line is
-/// listed twice: for this key, and for any key.
+/// One limit can have several entries. The line for all consumers is listed unless the request fits in its
+/// budget's reserve. The budget's own line is listed if the budget has a share of the limit. For a per-key
+/// limit, each line is listed twice: for this key, and for any key.
 fn limit_passages(
     state: &ResourceState,
     consumer: &Label,

@@ -1,7 +1,9 @@
-//! Gives the leader's waiting queue (crate `tollgate-queue`) its settings, and the key by which it groups requests.
+//! Gives the leader's waiting queue (crate `tollgate-queue`) its settings, and the key by which it groups
+//! requests.
 //!
-//! Requests with equal [`BlockingKey`]s are blocked by the same things. For example, two searches for one subject use the same
-//! counters, so the second queues behind the first. Nothing here changes the replicated state.
+//! Requests with equal [`BlockingKey`]s are blocked by the same things. For example, two searches for one
+//! subject use the same counters, so the second queues behind the first. Nothing here changes the replicated
+//! state.
 
 use crate::{
     apply::{Limiter, acquiring::request::CallLabels, budgets::budget_of, operations},
@@ -12,31 +14,36 @@ use crate::{
     state::ResourceState,
 };
 
-/// Identifies everything that can block a request, so that the queue can group requests that are blocked by the same things.
+/// Identifies everything that can block a request, so that the queue can group requests that are blocked by
+/// the same things.
 ///
-/// It consists of the API key that the request names, the counters of its limits, its coalesce key and call id. While the vendor
-/// refuses only the calls of some operations, consumers or subjects, it also includes those properties of the request.
+/// It consists of the API key that the request names, the counters of its limits, its coalesce key and call
+/// id. While the vendor refuses only the calls of some operations, consumers or subjects, it also includes
+/// those properties of the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlockingKey {
     /// The API key that the request names. Empty if it accepts any key.
     key: Label,
-    /// One entry for each limit that applies: the limit's index, and the key, consumer or subject that selects its counter. The
-    /// label is empty for a resource-wide limit, and for a per-key limit if the request accepts any key.
+    /// One entry for each limit that applies: the limit's index, and the key, consumer or subject that
+    /// selects its counter. The label is empty for a resource-wide limit, and for a per-key limit if the
+    /// request accepts any key.
     counters: Box<[(u16, Label)]>,
     coalesce_key: Option<CoalesceKey>,
     /// Set for a retry, which may have to wait for the earlier attempts of its call.
     call_id: Option<CallId>,
-    /// The groups of calls that the request belongs to, such as its operation, by the fields that current restrictions use.
+    /// The groups of calls that the request belongs to, such as its operation, by the fields that current
+    /// restrictions use.
     call_groups: Box<[CallScope]>,
 }
 
-/// The parts of a resource's state that determine how the queue groups waiting requests. When this value changes, the queue must
-/// compute each request's [`BlockingKey`] again.
+/// The parts of a resource's state that determine how the queue groups waiting requests. When this value
+/// changes, the queue must compute each request's [`BlockingKey`] again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Grouping {
     /// The generation (version number) of the resource's definition.
     pub generation: u64,
-    /// Which fields identify the groups of calls that the vendor currently refuses, for example "operation" or "key and subject".
+    /// Which fields identify the groups of calls that the vendor currently refuses, for example "operation"
+    /// or "key and subject".
     grouping_fields: CallShapes,
 }
 
@@ -53,8 +60,9 @@ impl BlockingKey {
 }
 
 impl Limiter {
-    /// Computes the request's [`BlockingKey`], which identifies everything that can block it. A consumer's requests with the same
-    /// blocking key queue behind one another. Returns an empty blocking key if the resource does not exist.
+    /// Computes the request's [`BlockingKey`], which identifies everything that can block it. A consumer's
+    /// requests with the same blocking key queue behind one another. Returns an empty blocking key if the
+    /// resource does not exist.
     ///
     /// `alternative` selects the resource: 0 is the request's own, and 1 its first alternative.
     pub fn blocking_key(&self, acquire: &Acquire, alternative: u32) -> BlockingKey {
@@ -77,8 +85,8 @@ impl Limiter {
         }
     }
 
-    /// Like [`Limiter::refuse`], but takes a request instead of a command. Returns the denial or error if the request would
-    /// fail.
+    /// Like [`Limiter::refuse`], but takes a request instead of a command. Returns the denial or error if the
+    /// request would fail.
     pub fn refusal(&self, stamp: Stamp, acquire: &Acquire) -> Option<CommandResult> {
         self.refuse_acquire(acquire, acquire.choices(), self.now.max(stamp))
     }
@@ -90,8 +98,8 @@ impl Limiter {
         Some((state.effective.queueing, grouping))
     }
 
-    /// The consumer's weight in the waiting queue, from 1 to 1,000. A consumer with a greater weight gets a greater share of the
-    /// permits.
+    /// The consumer's weight in the waiting queue, from 1 to 1,000. A consumer with a greater weight gets a
+    /// greater share of the permits.
     pub fn weight(&self, name: &ResourceName, consumer: &Label) -> u32 {
         self.budget(name, consumer).map_or(1, |budget| budget.weight)
     }
@@ -107,14 +115,15 @@ impl Limiter {
 }
 
 impl ResourceState {
-    /// Which fields identify the restricted groups of calls, for example "operation" or "key and subject". Log versions before
-    /// 6 store these groups in `legacy_refused`, and later versions in `restrictions`.
+    /// Which fields identify the restricted groups of calls, for example "operation" or "key and subject".
+    /// Log versions before 6 store these groups in `legacy_refused`, and later versions in `restrictions`.
     fn grouping_fields(&self) -> CallShapes {
         if self.legacy_refused.is_empty() { self.restrictions.shapes() } else { self.legacy_refused.shapes() }
     }
 }
 
-/// The counters of enforced limits that the request would use, each as the limit's index and the label that selects the counter.
+/// The counters of enforced limits that the request would use, each as the limit's index and the label that
+/// selects the counter.
 fn enforced_counters(resource: &Resource, acquire: &Acquire) -> Box<[(u16, Label)]> {
     let cost = operations::cost(resource, acquire);
 

@@ -1,4 +1,5 @@
-//! Says which requests take turns at which limits, so that a backlog of low priority leaves room for urgent calls.
+//! Says which requests take turns at which limits, so that a backlog of low priority leaves room for urgent
+//! calls.
 
 use crate::{
     apply::{Limiter, acquiring::request::Demand},
@@ -10,8 +11,8 @@ use crate::{
 const PERIOD_MAX: Nanos = Nanos::from_secs(60);
 
 impl Limiter {
-    /// Whether the request may have to wait for a turn although its limits have room. A request with alternatives never does,
-    /// because it would fall back without need.
+    /// Whether the request may have to wait for a turn although its limits have room. A request with
+    /// alternatives never does, because it would fall back without need.
     pub fn takes_turns(&self, acquire: &Acquire) -> bool {
         acquire.priority == Priority::Low
             && acquire.alternatives.is_empty()
@@ -39,8 +40,8 @@ fn has_turns(limit: &Limit) -> bool {
     !limit.shadow && limit.kind.is_window() && limit.kind.period().is_some_and(|period| period <= PERIOD_MAX)
 }
 
-/// The amount that needs no turn, so that a few calls go at once. It is larger for a dimension such as LLM tokens, because calls
-/// in flight reserve more of it than they use.
+/// The amount that needs no turn, so that a few calls go at once. It is larger for a dimension such as LLM
+/// tokens, because calls in flight reserve more of it than they use.
 fn burst(limit: &Limit) -> u64 {
     if limit.dimension.is_some() { limit.kind.amount() / 2 } else { limit.kind.amount() / 10 }
 }

@@ -1,8 +1,8 @@
 //! Tells a rate counter when its calls reach the vendor.
 //!
-//! A counter sees only grants, but the vendor counts a call when it arrives, up to the dispatch tolerance later or never. For
-//! example, if a call ends 50 ms after its grant, a sliding window need not allow for a whole tolerance of 1 s. Each method
-//! concerns only some kinds of counter, and the other kinds ignore it.
+//! A counter sees only grants, but the vendor counts a call when it arrives, up to the dispatch tolerance
+//! later or never. For example, if a call ends 50 ms after its grant, a sliding window need not allow for a
+//! whole tolerance of 1 s. Each method concerns only some kinds of counter, and the other kinds ignore it.
 
 use super::{KindParams, RateCounter};
 use crate::{
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl RateCounter {
-    /// By how much the dispatch tolerance of a call that is granted now can be widened without breaking the limit's guarantee.
+    /// By how much the dispatch tolerance of a call that is granted now can be widened without breaking the
+    /// limit's guarantee.
     pub fn widening_max(&self, params: CounterParams, now: Stamp) -> Nanos {
         let widest = match (self, KindParams::of(params)) {
             // A leaky bucket spaces the grants, whatever their tolerance.
@@ -55,7 +56,8 @@ impl RateCounter {
         debit
     }
 
-    /// Makes a sliding window count an expired debit again, because its call reached the vendor only at the time `arrived_by`.
+    /// Makes a sliding window count an expired debit again, because its call reached the vendor only at the
+    /// time `arrived_by`.
     pub fn count_again(&mut self, params: CounterParams, debit: &Debit, arrived_by: ClusterTime, now: Stamp) {
         if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(kind_params)) =
             (self, KindParams::of(params))
@@ -68,8 +70,9 @@ impl RateCounter {
 
     /// Tells the counter that feedback about this debit's call is expected. Only two kinds of counter react:
     ///
-    /// A window that opens with the first request stops assuming that the call reaches the vendor. A sliding window starts to
-    /// keep its recent history, for comparison with the remaining quota that the vendor reports.
+    /// A window that opens with the first request stops assuming that the call reaches the vendor. A sliding
+    /// window starts to keep its recent history, for comparison with the remaining quota that the vendor
+    /// reports.
     pub fn expect_report(&mut self, debit: &Debit) {
         match self {
             RateCounter::FirstRequestWindow(counter) => counter.await_arrival(debit.position),
@@ -78,8 +81,8 @@ impl RateCounter {
         }
     }
 
-    /// Only affects windows that open with the first request. If this debit opened the window, the counter assumes that the call
-    /// also opens the vendor's window, until the call's outcome is reported.
+    /// Only affects windows that open with the first request. If this debit opened the window, the counter
+    /// assumes that the call also opens the vendor's window, until the call's outcome is reported.
     pub fn presume_arrival(&mut self, params: CounterParams, debit: &Debit) {
         if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) =
             (self, KindParams::of(params))
@@ -88,22 +91,24 @@ impl RateCounter {
         }
     }
 
-    /// Records that the outcome of this debit's call was reported, which ends the assumption of `presume_arrival`.
+    /// Records that the outcome of this debit's call was reported, which ends the assumption of
+    /// `presume_arrival`.
     pub fn note_report(&mut self, debit: &Debit) {
         if let RateCounter::FirstRequestWindow(counter) = self {
             counter.note_report(debit.position);
         }
     }
 
-    /// Sets whether a token bucket holds back capacity for calls that reach the vendor late. Other counters ignore this.
+    /// Sets whether a token bucket holds back capacity for calls that reach the vendor late. Other counters
+    /// ignore this.
     pub fn expect_late_calls(&mut self, expects: bool) {
         if let RateCounter::TokenBucket(counter) = self {
             counter.expect_late_calls(expects);
         }
     }
 
-    /// Records that the vendor served this debit's call. The call arrived by the time `by` or, if that is `None`, within the
-    /// tolerance.
+    /// Records that the vendor served this debit's call. The call arrived by the time `by` or, if that is
+    /// `None`, within the tolerance.
     pub fn note_arrival(
         &mut self,
         params: CounterParams,
@@ -118,8 +123,9 @@ impl RateCounter {
         }
     }
 
-    /// Records that the call for which `debit` was made has ended. `by` is the latest time at which it can have reached the
-    /// vendor. A sliding window then counts the call until one period after that time. Other counters ignore this.
+    /// Records that the call for which `debit` was made has ended. `by` is the latest time at which it can
+    /// have reached the vendor. A sliding window then counts the call until one period after that time. Other
+    /// counters ignore this.
     pub fn note_end(&mut self, params: CounterParams, debit: &Debit, by: ClusterTime, now: Stamp) {
         if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(kind_params)) =
             (self, KindParams::of(params))
@@ -128,8 +134,9 @@ impl RateCounter {
         }
     }
 
-    /// Makes a sliding window count all existing debits for longer, by the duration `late`. Use it if their calls may reach the
-    /// vendor that much later than the dispatch tolerance allows. Other counters ignore this.
+    /// Makes a sliding window count all existing debits for longer, by the duration `late`. Use it if their
+    /// calls may reach the vendor that much later than the dispatch tolerance allows. Other counters ignore
+    /// this.
     pub fn count_longer(&mut self, params: CounterParams, late: Nanos) {
         if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(kind_params)) =
             (self, KindParams::of(params))

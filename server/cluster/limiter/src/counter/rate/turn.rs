@@ -1,8 +1,9 @@
 //! Computes when a window has the next *turn* for a request of low priority.
 //!
-//! A backlog that takes `300/min` at once leaves nothing for a minute. A turn comes only when the window keeps enough room to go
-//! on at an even rate until its use expires. For example, use that expires in 30 s may fill about half of the window. Turns
-//! follow from the counter alone, so they reflect every grant, cost and refund, and need no state.
+//! A backlog that takes `300/min` at once leaves nothing for a minute. A turn comes only when the window
+//! keeps enough room to go on at an even rate until its use expires. For example, use that expires in 30 s
+//! may fill about half of the window. Turns follow from the counter alone, so they reflect every grant, cost
+//! and refund, and need no state.
 
 use super::{KindParams, RateCounter};
 use crate::{
@@ -14,8 +15,8 @@ use crate::{
 const SPARE_ONE_IN: u64 = 50;
 
 impl RateCounter {
-    /// The time until the next turn. An unused window has turns for `burst` units at once. `widened_by` is the current widening of
-    /// the dispatch tolerance. Buckets refill evenly, so they always have a turn.
+    /// The time until the next turn. An unused window has turns for `burst` units at once. `widened_by` is
+    /// the current widening of the dispatch tolerance. Buckets refill evenly, so they always have a turn.
     pub(crate) fn turn_in(&self, params: CounterParams, burst: u64, widened_by: Nanos, now: Stamp) -> Nanos {
         let amount = u128::from(params.kind.amount());
         let tolerance = params.dispatch_tolerance + widened_by;

@@ -1,4 +1,5 @@
-//! Compares estimates with the actual duration of the work, which the tests measure by making each call on a real limiter.
+//! Compares estimates with the actual duration of the work, which the tests measure by making each call on a
+//! real limiter.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +86,8 @@ fn execute_calls(mut limiter: Limiter, start: Stamp, step: &WorkStep) -> ActualR
     }
 }
 
-/// Returns a limiter on which another consumer has tried `earlier_calls`, and the time `idle_time` after those calls.
+/// Returns a limiter on which another consumer has tried `earlier_calls`, and the time `idle_time` after
+/// those calls.
 fn limiter_after_calls(resource: Resource, earlier_calls: u64, idle_time: Nanos) -> (Limiter, Stamp) {
     let mut stamp = parse_stamp("2026-03-28T21:30:00Z");
     let mut limiter = limiter_with(stamp, [resource]);
@@ -102,7 +104,8 @@ fn unused_limiter(resource: Resource) -> (Limiter, Stamp) {
     limiter_after_calls(resource, 0, Nanos::ZERO)
 }
 
-/// If the two limits were scaled differently, calls would bunch up in the sliding window's sub-buckets, and count for too long.
+/// If the two limits were scaled differently, calls would bunch up in the sliding window's sub-buckets, and
+/// count for too long.
 #[test]
 fn an_estimate_is_accurate_to_one_percent_under_two_limits_with_similar_rates() {
     let pairs = [
@@ -193,7 +196,8 @@ proptest! {
             prop_assert_eq!(estimated, actual);
             return Ok(());
         };
-        // With several bottlenecks, the delay at one limit depends on the size of the bursts that another limit allows.
+        // With several bottlenecks, the delay at one limit depends on the size of the bursts that another
+        // limit allows.
         let error_divisor = if has_several_bottlenecks { 10 } else { 100 };
         prop_assert!(estimated.0.abs_diff(actual.0) <= actual.0 / error_divisor, "estimated {estimated}, but took {actual}");
     }

@@ -1,7 +1,7 @@
 //! Estimates for resources with budgets.
 //!
-//! A budget gives some consumers a part of a limit: a guaranteed minimum (the reserve) and a maximum (the ceiling). The estimated
-//! work always belongs to the consumer `crm`. A call takes a second by default.
+//! A budget gives some consumers a part of a limit: a guaranteed minimum (the reserve) and a maximum (the
+//! ceiling). The estimated work always belongs to the consumer `crm`. A call takes a second by default.
 
 use super::*;
 
@@ -93,7 +93,8 @@ fn an_estimate_excludes_the_reserves_of_other_budgets() {
 
 #[test]
 fn an_estimate_uses_only_the_slots_that_the_budgets_allow() {
-    // The 50 calls take 10 rounds with a ceiling of 5 slots, and 5 rounds if 10 of the 20 slots are reserved for `sales`.
+    // The 50 calls take 10 rounds with a ceiling of 5 slots, and 5 rounds if 10 of the 20 slots are reserved
+    // for `sales`.
     let two_second_calls = |count| WorkStep { call_duration: seconds(2), ..calls(count) };
     assert_eq!(
         estimate_with_budgets(concurrency_limit(20), vec![ceiling("crm", 25)], two_second_calls(50)).duration,
@@ -115,7 +116,8 @@ fn an_estimate_is_unchanged_when_another_budget_uses_only_its_reserved_slots() {
         [Resource { budgets, ..resource(RESOURCE_NAME, vec![limit(LIMIT_NAME, concurrency_limit(4))]) }],
     );
 
-    // Lets `sales` take more slots, then estimates 8 calls of a second each. `sales` has a reserve of 2 slots.
+    // Lets `sales` take more slots, then estimates 8 calls of a second each. `sales` has a reserve of 2
+    // slots.
     let mut duration_after_sales_takes = |more_slots: usize| {
         for _ in 0..more_slots {
             let call =

@@ -1,4 +1,5 @@
-//! Tests how long work is estimated to take under each kind of limit. By default, a call costs 1 and takes a second.
+//! Tests how long work is estimated to take under each kind of limit. By default, a call costs 1 and takes a
+//! second.
 
 use super::*;
 
@@ -86,13 +87,15 @@ fn a_daily_quota_resets_at_local_midnight_even_on_a_25_hour_day() {
 
 #[test]
 fn an_estimate_uses_the_whole_quota_of_each_day() {
-    // The quota allows 74 calls a day. They are simulated in chunks of 10, although the bucket grants single calls.
+    // The quota allows 74 calls a day. They are simulated in chunks of 10, although the bucket grants single
+    // calls.
     let stamp = Stamp::default();
     let limits = vec![limit("daily", daily_quota(74, "UTC")), limit("paced", token_bucket(1, 1, seconds(1)))];
     let limiter = limiter_with(stamp, [resource(RESOURCE_NAME, limits)]);
     let step = estimate(&limiter, stamp, vec![calls(74 * 270)]).steps.remove(0);
 
-    // The last day takes 73 s, minus the calls that the bucket saves up overnight, which are at most one chunk.
+    // The last day takes 73 s, minus the calls that the bucket saves up overnight, which are at most one
+    // chunk.
     let last = step.duration.unwrap().0 - seconds(269 * 86_400).0;
     assert!((seconds(63)..=seconds(73)).contains(&Nanos(last)), "the last day takes {}", Nanos(last));
     assert_eq!(bottleneck(&step), "daily");
@@ -148,7 +151,8 @@ fn waiting_requests_are_granted_before_the_planned_work() {
         [ahead(RESOURCE_NAME, "crm", 60), ahead(RESOURCE_NAME, "sync", 50), ahead("other/one", "sync", 9)];
     let step = limiter.estimate(stamp, &work(vec![calls(100)]), &ahead).unwrap().steps.remove(0);
 
-    // Only the 110 requests for this resource count. Of the 210 calls in all, 10 pass at once and 200 take 20 s.
+    // Only the 110 requests for this resource count. Of the 210 calls in all, 10 pass at once and 200 take 20
+    // s.
     assert_eq!(step.waiting_ahead, 110);
     assert_eq!(step.duration, Some(seconds(20)));
     assert_eq!(step.first_call_after, Some(Nanos::from_millis(10_100)));
@@ -166,7 +170,8 @@ fn the_estimated_duration_of_a_billion_calls_is_off_by_at_most_a_thousandth() {
     };
     let billion = 1_000_000_000;
 
-    // With 1,900 calls per window, 526,315 windows pass before the last. A sliding window takes 11 s instead of 10 s.
+    // With 1,900 calls per window, 526,315 windows pass before the last. A sliding window takes 11 s instead
+    // of 10 s.
     assert_takes_about(estimate_under_limit(fixed_window(1900, seconds(10)), calls(billion)), 5_263_150);
     assert_takes_about(estimate_under_limit(token_bucket(7, 190, seconds(1)), calls(billion)), billion / 190);
     assert_takes_about(

@@ -1,4 +1,5 @@
-//! Tests of `Limiter::estimate`, which predicts how long a batch of calls will take. This file holds the shared builders.
+//! Tests of `Limiter::estimate`, which predicts how long a batch of calls will take. This file holds the
+//! shared builders.
 
 mod accuracy;
 mod budgets;

@@ -26,7 +26,8 @@ fn an_estimate_lists_vendor_throttling_as_a_cause_only_if_it_is_the_longest_dela
     assert_eq!(bottleneck(&one_search), "");
     assert_eq!(one_search.refused, refused_searches);
 
-    // The limit delays 1,000 searches by about 100 s, which is less than the vendor's wait. Both causes are named.
+    // The limit delays 1,000 searches by about 100 s, which is less than the vendor's wait. Both causes are
+    // named.
     let thousand_searches = searches(1_000);
     assert_eq!(bottleneck(&thousand_searches), LIMIT_NAME);
     assert_eq!(thousand_searches.refused, refused_searches);

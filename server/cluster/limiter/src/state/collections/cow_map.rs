@@ -1,27 +1,31 @@
 //! A copy-on-write sorted map: clones share all unchanged entries.
 //!
-//! A snapshot is encoded in the background from a clone of the state while grants continue. So neither the clone nor the first
-//! change after it may be slow. Entries are stored in sorted chunks behind `Arc`. A clone copies one pointer per chunk (about
-//! 20,000 for a million entries), and a later change copies at most one chunk.
+//! A snapshot is encoded in the background from a clone of the state while grants continue. So neither the
+//! clone nor the first change after it may be slow. Entries are stored in sorted chunks behind `Arc`. A clone
+//! copies one pointer per chunk (about 20,000 for a million entries), and a later change copies at most one
+//! chunk.
 //!
-//! Most maps are small, such as the counters of a limit or the permits of a resource. They allocate only a single chunk.
+//! Most maps are small, such as the counters of a limit or the permits of a resource. They allocate only a
+//! single chunk.
 //!
-//! Many maps have keys that increase with time, so they insert at the end and remove at the front. Both are cheap in a deque of
-//! chunks. Inserting a chunk in the middle moves pointers, which takes a few microseconds with a million entries, once per 32
-//! insertions.
+//! Many maps have keys that increase with time, so they insert at the end and remove at the front. Both are
+//! cheap in a deque of chunks. Inserting a chunk in the middle moves pointers, which takes a few microseconds
+//! with a million entries, once per 32 insertions.
 //!
-//! **Invariant:** the first chunk is empty only if the whole map is, and later chunks are never empty. All keys of a later chunk
-//! lie between its bound, inclusive, and the next chunk's bound, exclusive. All keys of the first chunk lie below all bounds.
+//! **Invariant:** the first chunk is empty only if the whole map is, and later chunks are never empty. All
+//! keys of a later chunk lie between its bound, inclusive, and the next chunk's bound, exclusive. All keys of
+//! the first chunk lie below all bounds.
 //!
-//! Measured gain, with a million integer keys: inserting at the end and removing at the front, as the benchmark
-//! `acquire_remembered` does, takes 23 ns, against 196 ns with `imbl::OrdMap` and 84 ns with `BTreeMap`. Both take twice the
-//! memory. A clone takes 0.5 ms, against 43 ms for `BTreeMap`.
+//! Measured gain, with a million integer keys: inserting at the end and removing at the front, as the
+//! benchmark `acquire_remembered` does, takes 23 ns, against 196 ns with `imbl::OrdMap` and 84 ns with
+//! `BTreeMap`. Both take twice the memory. A clone takes 0.5 ms, against 43 ms for `BTreeMap`.
 
 use std::{collections::VecDeque, hint::black_box, sync::Arc};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
-/// The maximum number of entries in a chunk: small enough that a chunk is cheap to copy, large enough that a map has few chunks.
+/// The maximum number of entries in a chunk: small enough that a chunk is cheap to copy, large enough that a
+/// map has few chunks.
 const CHUNK_MAX: usize = 64;
 
 const CACHE_LINE_BYTES: usize = 64;
@@ -43,7 +47,8 @@ pub(crate) struct CowMap<K, V> {
 #[derive(Clone, Debug)]
 struct LaterChunks<K, V> {
     chunks: VecDeque<(K, Arc<Chunk<K, V>>)>,
-    /// An empty chunk kept for reuse, so that inserting at the end and removing at the front does not allocate.
+    /// An empty chunk kept for reuse, so that inserting at the end and removing at the front does not
+    /// allocate.
     spare: Option<Arc<Chunk<K, V>>>,
 }
 
@@ -94,8 +99,8 @@ impl<K, V> CowMap<K, V> {
         self.iter_from(0, 0)
     }
 
-    /// Loads the first chunk, which is all of a small map, into the CPU cache. Unlike the reads of a binary search, these reads
-    /// are independent and can overlap.
+    /// Loads the first chunk, which is all of a small map, into the CPU cache. Unlike the reads of a binary
+    /// search, these reads are independent and can overlap.
     pub(crate) fn prefetch(&self)
     where
         K: Copy,
@@ -108,8 +113,8 @@ impl<K, V> CowMap<K, V> {
         }
     }
 
-    /// Iterates from position `entry` of chunk number `chunk`. Written as a loop because nested iterator adapters are slow to
-    /// compile for every map type.
+    /// Iterates from position `entry` of chunk number `chunk`. Written as a loop because nested iterator
+    /// adapters are slow to compile for every map type.
     fn iter_from(&self, mut chunk: usize, mut entry: usize) -> impl Iterator<Item = (&K, &V)> {
         std::iter::from_fn(move || {
             loop {
@@ -158,13 +163,15 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         };
         let entries = Arc::make_mut(chunk);
         if entries.len() < CHUNK_MAX {
-            // Many maps only ever hold one entry, such as the counter of a resource-wide limit, so allocate no more.
+            // Many maps only ever hold one entry, such as the counter of a resource-wide limit, so allocate
+            // no more.
             if entries.is_empty() {
                 entries.reserve_exact(1);
             }
             entries.insert(index, (key, value));
         } else if index == CHUNK_MAX {
-            // Start a new chunk instead of splitting, so that increasing keys (permit ids, times) fill their chunks completely.
+            // Start a new chunk instead of splitting, so that increasing keys (permit ids, times) fill their
+            // chunks completely.
             self.later.get_or_insert_default().add_chunk_with_entry((key, value));
         } else {
             // Split the full chunk in half, and insert into the half to which the key belongs.
@@ -231,8 +238,8 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         (self.len > 0).then(|| self.chunk_mut(key))
     }
 
-    /// Drops the emptied chunk that held `key`. The map's only chunk is kept, so that repeatedly adding and removing an entry
-    /// does not allocate.
+    /// Drops the emptied chunk that held `key`. The map's only chunk is kept, so that repeatedly adding and
+    /// removing an entry does not allocate.
     fn drop_chunk(&mut self, key: &K) {
         let index = self.index_in_later(key);
         let Some(later) = &mut self.later else { return };
@@ -258,8 +265,8 @@ impl<K: Ord + Clone, V: Clone> LaterChunks<K, V> {
         self.chunks.insert(index, (bound, chunk));
     }
 
-    /// The index of the chunk that would hold `key`: the last chunk whose lower bound is at most `key`. The final chunk is
-    /// checked first, because many maps have keys that increase with time.
+    /// The index of the chunk that would hold `key`: the last chunk whose lower bound is at most `key`. The
+    /// final chunk is checked first, because many maps have keys that increase with time.
     fn index_of(&self, key: &K) -> Option<usize> {
         match self.chunks.back() {
             Some((bound, _)) if bound <= key => Some(self.chunks.len() - 1),
@@ -273,8 +280,8 @@ fn is_within_first_chunk<K: Ord, V>(first: Option<&Arc<Chunk<K, V>>>, key: &K) -
     first.and_then(|first| first.back()).is_some_and(|(last, _)| key <= last)
 }
 
-/// Where a key is, or would be inserted. Keys that rise with time are inserted at the end and removed at the front, so both
-/// ends are checked first.
+/// Where a key is, or would be inserted. Keys that rise with time are inserted at the end and removed at the
+/// front, so both ends are checked first.
 fn position<K: Ord, V>(chunk: &Chunk<K, V>, key: &K) -> Result<usize, usize> {
     if chunk.back().is_none_or(|(last, _)| last < key) {
         return Err(chunk.len());

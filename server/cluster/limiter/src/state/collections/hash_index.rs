@@ -1,8 +1,9 @@
 //! An index of permits by the hash of their request id.
 //!
-//! Request ids are random, so a lookup in a tree of a million ids would miss the CPU cache at every level. This index uses hash
-//! buckets instead ([`super::linear_hashing`]). Each bucket is a sorted map, so lookups stay as fast as in a tree even if an
-//! attacker makes all ids fall into one bucket. Only the insertion that splits that bucket is slow.
+//! Request ids are random, so a lookup in a tree of a million ids would miss the CPU cache at every level.
+//! This index uses hash buckets instead ([`super::linear_hashing`]). Each bucket is a sorted map, so lookups
+//! stay as fast as in a tree even if an attacker makes all ids fall into one bucket. Only the insertion that
+//! splits that bucket is slow.
 
 use std::hint::black_box;
 
@@ -29,13 +30,15 @@ impl HashIndex {
     /// Calls `visit` for the permits with that hash, and returns the first result that is not `None`.
     pub fn find_map<T>(&self, hash: u64, mut visit: impl FnMut(PermitId) -> Option<T>) -> Option<T> {
         let bucket = &self.buckets[bucket_of(hash, self.buckets.len())?];
-        // Start just before the first entry with this hash. That skips nothing, because no permit has the id 0.
+        // Start just before the first entry with this hash. That skips nothing, because no permit has the
+        // id 0.
         let before = (hash, PermitId(0));
         let following = bucket.iter_after(Some(&before)).map(|(key, ())| *key);
         following.take_while(|(other, _)| *other == hash).find_map(|(_, permit)| visit(permit))
     }
 
-    /// Loads the buckets of up to [`READ_AHEAD`] hashes into the CPU cache. Returns the number of hashes prefetched.
+    /// Loads the buckets of up to [`READ_AHEAD`] hashes into the CPU cache. Returns the number of hashes
+    /// prefetched.
     pub fn prefetch(&self, hashes: impl Iterator<Item = u64>) -> usize {
         let mut bucket_indexes = [0; READ_AHEAD];
         let mut count = 0;
@@ -92,7 +95,8 @@ impl HashIndex {
         let old_count = self.buckets.len();
         let new_index = old_count;
         let mut bucket = Bucket::with_room();
-        // All hashes that belong in the new bucket are in one old bucket. `new_index` is itself such a hash, so it leads there.
+        // All hashes that belong in the new bucket are in one old bucket. `new_index` is itself such a hash,
+        // so it leads there.
         if let Some(split_index) = bucket_of(new_index as u64, old_count) {
             let split = &mut self.buckets[split_index];
             let mut moved = Vec::with_capacity(split.len());

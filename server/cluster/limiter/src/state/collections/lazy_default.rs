@@ -1,4 +1,5 @@
-//! A wrapper for state that few resources need: it allocates nothing until the value is changed from its default.
+//! A wrapper for state that few resources need: it allocates nothing until the value is changed from its
+//! default.
 
 use std::ops::{Deref, DerefMut};
 
@@ -6,8 +7,8 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 
 use crate::state::Shared;
 
-/// A value that usually equals its default, and is only allocated otherwise. It is copy-on-write like [`Shared`], and is encoded
-/// like a plain `T`.
+/// A value that usually equals its default, and is only allocated otherwise. It is copy-on-write like
+/// [`Shared`], and is encoded like a plain `T`.
 #[derive(Clone, Debug)]
 pub(crate) struct LazyDefault<T>(Option<Shared<T>>);
 
@@ -23,7 +24,8 @@ impl<T: StaticDefault> LazyDefault<T> {
 }
 
 impl<T: Clone> LazyDefault<T> {
-    /// Returns the value only if it is allocated. Use this for changes that have no effect on the default, to avoid allocating.
+    /// Returns the value only if it is allocated. Use this for changes that have no effect on the default, to
+    /// avoid allocating.
     pub(crate) fn get_mut(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }

@@ -1,12 +1,13 @@
-//! Linear hashing (Litwin, 1980, "Linear hashing: a new tool for file and table addressing"). A table grows by one bucket at a
-//! time, so no insertion has to rehash the whole table.
+//! Linear hashing (Litwin, 1980, "Linear hashing: a new tool for file and table addressing"). A table grows
+//! by one bucket at a time, so no insertion has to rehash the whole table.
 //!
 //! `resources/mod.rs` and `hash_index.rs` use it.
 
-/// Maps a hash to one of `buckets` buckets. It takes as many low bits as are needed to number the buckets, or one bit less if
-/// that bucket does not exist yet. Returns `None` if there are no buckets.
+/// Maps a hash to one of `buckets` buckets. It takes as many low bits as are needed to number the buckets, or
+/// one bit less if that bucket does not exist yet. Returns `None` if there are no buckets.
 ///
-/// For example, with 6 buckets, a hash that ends in binary 101 goes to bucket 5, and one that ends in 110 goes to bucket 2.
+/// For example, with 6 buckets, a hash that ends in binary 101 goes to bucket 5, and one that ends in 110
+/// goes to bucket 2.
 pub(in crate::state) fn bucket_of(hash: u64, buckets: usize) -> Option<usize> {
     if buckets == 0 {
         return None;

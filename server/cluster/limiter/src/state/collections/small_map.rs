@@ -1,5 +1,5 @@
-//! A small sorted map in a vector without spare capacity. Most resources need only one entry, and a `BTreeMap` would allocate
-//! room for eleven.
+//! A small sorted map in a vector without spare capacity. Most resources need only one entry, and a
+//! `BTreeMap` would allocate room for eleven.
 
 use std::borrow::Borrow;
 

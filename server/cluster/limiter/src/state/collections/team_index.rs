@@ -1,14 +1,15 @@
 //! A per-team index of a table that all teams share.
 //!
-//! It keeps each team's keys in order, and the smallest is evicted first. So a team that exceeds its quota evicts its own
-//! entries, never those of another team. The index is derived from the table and is not encoded. Callers without a token are not
-//! counted.
+//! It keeps each team's keys in order, and the smallest is evicted first. So a team that exceeds its quota
+//! evicts its own entries, never those of another team. The index is derived from the table and is not
+//! encoded. Callers without a token are not counted.
 
 use std::collections::BTreeMap;
 
 use crate::{model::TokenId, state::CowMap};
 
-/// For each team, the keys of its entries in a shared table, each with its weight: how much it counts against the team's quota.
+/// For each team, the keys of its entries in a shared table, each with its weight: how much it counts against
+/// the team's quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TeamIndex<K: Ord + Clone> {
     teams: BTreeMap<TokenId, Entries<K>>,

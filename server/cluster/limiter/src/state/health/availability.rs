@@ -1,5 +1,5 @@
-//! Whether a resource and its keys may be used: pauses and key states that operators set, and pauses that the vendor
-//! requested.
+//! Whether a resource and its keys may be used: pauses and key states that operators set, and pauses that the
+//! vendor requested.
 //!
 //! Pausing a template pauses all its instances.
 
@@ -13,20 +13,23 @@ use crate::{
     state::StaticDefault,
 };
 
-/// The pauses and key states of a resource. An expired pause has no effect, but stays stored until the next operator command.
+/// The pauses and key states of a resource. An expired pause has no effect, but stays stored until the next
+/// operator command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Availability {
     /// The pause that an operator set on the whole resource.
     #[n(0)]
     pause: Option<PausedUntil>,
-    /// Keys that are paused or not active. A disabled key that was removed from the definition stays here while permits still use
-    /// it.
+    /// Keys that are paused or not active. A disabled key that was removed from the definition stays here
+    /// while permits still use it.
     #[n(1)]
     keys: BTreeMap<Label, KeyAvailability>,
-    /// The pause that the vendor requested, stored separately from the operator's pause. It always has an end time.
+    /// The pause that the vendor requested, stored separately from the operator's pause. It always has an end
+    /// time.
     #[n(2)]
     vendor_pause: Option<PausedUntil>,
-    /// The pause that an instance has from its template. Resuming the template ends this pause, but not the instance's own.
+    /// The pause that an instance has from its template. Resuming the template ends this pause, but not the
+    /// instance's own.
     #[n(3)]
     template_pause: Option<PausedUntil>,
 }
@@ -59,8 +62,8 @@ impl StaticDefault for Availability {
 }
 
 impl Availability {
-    /// Checks the key's state and pauses. An empty key stands for a resource without keys. If several pauses apply, returns the
-    /// one that ends last.
+    /// Checks the key's state and pauses. An empty key stands for a resource without keys. If several pauses
+    /// apply, returns the one that ends last.
     pub(crate) fn gate(&self, key: &Label, now: ClusterTime) -> Gate {
         if self.state(key) != KeyState::Active {
             return Gate::Shut { reason: DenialReason::KeyUnavailable, opens_in: None };
@@ -112,7 +115,8 @@ impl Availability {
             Some(pause) if pause.until > Some(now) => {
                 // The new pause replaces a shorter one that is still in force, so show both reasons.
                 let both = format!("{reason}; also paused by an operator: {}", pause.reason);
-                // Trim the colon if the operator gave no reason. If the text is too long for a label, keep the old reason.
+                // Trim the colon if the operator gave no reason. If the text is too long for a label, keep
+                // the old reason.
                 Label::new(both.trim_end_matches([':', ' '])).unwrap_or_else(|_| pause.reason.clone())
             }
             _ => reason,
@@ -127,8 +131,8 @@ impl Availability {
         }
     }
 
-    /// Ends the operator's and the vendor's pause of the key, since an operator may override the vendor. An empty key means the
-    /// whole resource.
+    /// Ends the operator's and the vendor's pause of the key, since an operator may override the vendor. An
+    /// empty key means the whole resource.
     pub(crate) fn resume(&mut self, key: &Label) {
         self.set_pause(key, None);
         if key.is_empty() {
@@ -148,8 +152,8 @@ impl Availability {
         self.remove_defaults();
     }
 
-    /// Pauses the key until `until` at the vendor's request, unless an existing vendor pause ends later. An empty key means the
-    /// whole resource.
+    /// Pauses the key until `until` at the vendor's request, unless an existing vendor pause ends later. An
+    /// empty key means the whole resource.
     pub(crate) fn pause_for_vendor(&mut self, key: &Label, until: ClusterTime, reason: &Label) {
         let vendor_pause = if key.is_empty() {
             &mut self.vendor_pause
@@ -166,8 +170,9 @@ impl Availability {
         self.remove_defaults();
     }
 
-    /// Drops the state of keys that the new definition removes. A disabled key stays disabled while permits use it, even if it is
-    /// added again: otherwise those permits could be renewed. `keys_in_use` is only called if a disabled key is removed.
+    /// Drops the state of keys that the new definition removes. A disabled key stays disabled while permits
+    /// use it, even if it is added again: otherwise those permits could be renewed. `keys_in_use` is only
+    /// called if a disabled key is removed.
     pub(crate) fn redefine(
         &mut self,
         old: &Resource,
@@ -219,9 +224,11 @@ impl Availability {
             Some(PausedUntil { until: pause.left.map(|left| at + left), reason: pause.reason.clone() });
     }
 
-    /// Adds the pause and the key states of the template that a resource joins. A key with a state of its own keeps it.
+    /// Adds the pause and the key states of the template that a resource joins. A key with a state of its own
+    /// keeps it.
     pub(in crate::state) fn inherit(&mut self, template: &Availability) {
-        // An endless pause from a former template must go, because resuming that template would no longer end it.
+        // An endless pause from a former template must go, because resuming that template would no longer end
+        // it.
         self.drop_endless_template_pause();
         self.template_pause = later_ending(&self.template_pause, template.operator_pause()).clone();
         for (key, of_template) in &template.keys {

@@ -1,15 +1,16 @@
 //! The state of one circuit breaker: closed, open or half-open. See [`CircuitBreaker`] for the rules.
 //!
-//! A closed circuit lets calls pass, and opens after too many failures. An open circuit grants nothing until a deadline. It is
-//! then half-open, and allows a few *probes*: test calls whose outcomes close it or open it again. If no probe fails for long
-//! enough, it *closes by timeout*.
+//! A closed circuit lets calls pass, and opens after too many failures. An open circuit grants nothing until
+//! a deadline. It is then half-open, and allows a few *probes*: test calls whose outcomes close it or open it
+//! again. If no probe fails for long enough, it *closes by timeout*.
 //!
-//! No timer fires for these deadlines: the state is derived from the time. So a circuit that has closed by timeout is still
-//! stored as opened, until the next grant or report resets it.
+//! No timer fires for these deadlines: the state is derived from the time. So a circuit that has closed by
+//! timeout is still stored as opened, until the next grant or report resets it.
 //!
-//! Outcomes are reported in any order, but permit ids follow the order of grants. A report about a permit that was granted before
-//! the circuit last closed is outdated, and is ignored. While the circuit is not closed, only the outcomes of probes count.
-//! Methods that may close the circuit therefore take `last_granted`, the id of the newest permit so far.
+//! Outcomes are reported in any order, but permit ids follow the order of grants. A report about a permit
+//! that was granted before the circuit last closed is outdated, and is ignored. While the circuit is not
+//! closed, only the outcomes of probes count. Methods that may close the circuit therefore take
+//! `last_granted`, the id of the newest permit so far.
 
 use minicbor::{Decode, Encode};
 
@@ -42,7 +43,8 @@ pub(crate) struct Circuit {
     /// The last permit that was granted before the circuit closed.
     #[n(3)]
     closed_after: u64,
-    /// Which permits and endpoints have recently failed or succeeded. This decides how much a new failure counts.
+    /// Which permits and endpoints have recently failed or succeeded. This decides how much a new failure
+    /// counts.
     #[cbor(n(4), default, skip_if = "CircuitEvidence::is_empty")]
     evidence: CircuitEvidence,
 }
@@ -57,8 +59,8 @@ pub(in crate::state) struct CountedCall<'a> {
     pub endpoint: &'a Label,
     /// The circuit's key. Empty for the circuit of the whole resource.
     pub key: &'a Label,
-    /// The resource's unreleased permits. `None` before log version 6: those versions count outcomes in the order of their
-    /// reports, and do not use `CircuitEvidence`.
+    /// The resource's unreleased permits. `None` before log version 6: those versions count outcomes in the
+    /// order of their reports, and do not use `CircuitEvidence`.
     pub open_calls: Option<OpenCalls<'a>>,
 }
 
@@ -74,37 +76,40 @@ impl Circuit {
         Circuit { closed_after: last_granted.0, ..Circuit::default() }
     }
 
-    /// How long until a permit can be granted. The result is exact unless the outcome of a probe is reported first.
+    /// How long until a permit can be granted. The result is exact unless the outcome of a probe is reported
+    /// first.
     pub(crate) fn wait(&self, breaker: &CircuitBreaker, now: ClusterTime) -> Nanos {
         let Some(opened) = self.still_opened(breaker, now) else { return Nanos::ZERO };
         if now < opened.until {
             return opened.until.since(now);
         }
 
-        // The circuit is half-open. Wait until fewer than `breaker.probes` probes are in flight, or until it closes.
-        // The probes in flight exceed `breaker.probes` only if that setting was lowered.
+        // The circuit is half-open. Wait until fewer than `breaker.probes` probes are in flight, or until it
+        // closes. The probes in flight exceed `breaker.probes` only if that setting was lowered.
         let mut deadlines: Vec<_> =
             opened.probes.values().copied().filter(|deadline| now < *deadline).collect();
         let Some(surplus) = deadlines.len().checked_sub(breaker.probes as usize) else { return Nanos::ZERO };
         deadlines.sort_unstable();
-        // One probe more than the surplus must time out: with 3 in flight and 2 allowed, wait for the second deadline.
+        // One probe more than the surplus must time out: with 3 in flight and 2 allowed, wait for the second
+        // deadline.
         match deadlines.get(surplus) {
             Some(&deadline) => deadline.min(opened.closes_at(breaker)).since(now),
             None => Nanos::ZERO,
         }
     }
 
-    /// Whether the circuit's open period is over, but the circuit has not been reset yet. Permits must then be granted in queue
-    /// order.
+    /// Whether the circuit's open period is over, but the circuit has not been reset yet. Permits must then
+    /// be granted in queue order.
     ///
-    /// The next permit is either for a probe, or the first after the circuit closed by timeout. In the second case it
-    /// starts the gradual return to the full rate, so it must not overtake the requests that already wait.
+    /// The next permit is either for a probe, or the first after the circuit closed by timeout. In the second
+    /// case it starts the gradual return to the full rate, so it must not overtake the requests that already
+    /// wait.
     pub(crate) fn is_rationed(&self, now: ClusterTime) -> bool {
         self.opened.as_ref().is_some_and(|opened| opened.until <= now)
     }
 
-    /// Whether the outcome of any probe is still unreported. If the circuit has since closed by timeout, the report
-    /// will have no effect.
+    /// Whether the outcome of any probe is still unreported. If the circuit has since closed by timeout, the
+    /// report will have no effect.
     pub(crate) fn awaits_probes(&self) -> bool {
         self.opened.as_ref().is_some_and(|opened| !opened.probes.is_empty())
     }
@@ -114,8 +119,8 @@ impl Circuit {
         self.opened.as_ref().zip(permit).is_some_and(|(opened, permit)| opened.probes.contains_key(&permit))
     }
 
-    /// Opens a closed circuit at once, because the vendor has rejected the key. If the call was a probe, it counts as
-    /// failed. Returns the new status if the circuit's state changed.
+    /// Opens a closed circuit at once, because the vendor has rejected the key. If the call was a probe, it
+    /// counts as failed. Returns the new status if the circuit's state changed.
     pub(crate) fn trip(
         &mut self,
         permit: PermitId,
@@ -158,7 +163,8 @@ impl Circuit {
     /// Records that a permit was granted. If the permit is for a probe, the probe times out no later than
     /// `lease_end`.
     ///
-    /// If the circuit has been half-open for long enough without a failed probe, this closes it and returns the new status.
+    /// If the circuit has been half-open for long enough without a failed probe, this closes it and returns
+    /// the new status.
     pub(crate) fn record_grant(
         &mut self,
         permit: PermitId,
@@ -166,8 +172,8 @@ impl Circuit {
         breaker: &CircuitBreaker,
         now: ClusterTime,
     ) -> Option<CircuitStatus> {
-        // A circuit that closes ignores the outcomes of all permits up to a given id. Pass the id before this permit, so that
-        // this permit's outcome still counts.
+        // A circuit that closes ignores the outcomes of all permits up to a given id. Pass the id before this
+        // permit, so that this permit's outcome still counts.
         let previous_permit = PermitId(permit.0.saturating_sub(1));
         let closed_status = self.close_if_timed_out(previous_permit, breaker, now);
         self.record_probe(permit, lease_end, breaker, now);
@@ -185,8 +191,8 @@ impl Circuit {
         let Some(opened) = self.opened.as_mut().filter(|opened| opened.until <= now) else { return };
         let timeout = now + opened.probe_timeout(breaker);
         opened.probes.insert(permit, lease_end.map_or(timeout, |end| end.min(timeout)));
-        // Probes that timed out stay in the map, because their outcome may still be reported late. If there are too
-        // many, evict the oldest.
+        // Probes that timed out stay in the map, because their outcome may still be reported late. If there
+        // are too many, evict the oldest.
         if opened.probes.len() > breaker.probes as usize + PROBES_REMEMBERED {
             let oldest = opened.probes.iter().find(|(_, end)| **end <= now).map(|(permit, _)| *permit);
             if let Some(oldest) = oldest {
@@ -195,11 +201,11 @@ impl Circuit {
         }
     }
 
-    /// Records the outcome of a call. A call without a permit id counts only while the circuit is closed, because it may not be a
-    /// probe.
+    /// Records the outcome of a call. A call without a permit id counts only while the circuit is closed,
+    /// because it may not be a probe.
     ///
-    /// Returns the new status if the circuit opened, opened again after a failed probe, or closed. If the circuit had closed by
-    /// timeout and this call opens it again, the status is open.
+    /// Returns the new status if the circuit opened, opened again after a failed probe, or closed. If the
+    /// circuit had closed by timeout and this call opens it again, the status is open.
     pub(in crate::state) fn record_outcome(
         &mut self,
         call: CountedCall,
@@ -221,7 +227,8 @@ impl Circuit {
         new_status.or(closed_status)
     }
 
-    /// Records the outcome of a call while the circuit is closed. Returns the new status if the circuit opens.
+    /// Records the outcome of a call while the circuit is closed. Returns the new status if the circuit
+    /// opens.
     fn count_while_closed(
         &mut self,
         call: CountedCall,
@@ -233,8 +240,8 @@ impl Circuit {
         if call.permit.is_some_and(|permit| self.is_outdated(permit)) {
             return None;
         }
-        // If no call has ended for a whole window, a new failure is not part of the earlier outage. The count of consecutive
-        // failures then restarts.
+        // If no call has ended for a whole window, a new failure is not part of the earlier outage. The count
+        // of consecutive failures then restarts.
         if self.calls.total(breaker.window, now).calls == 0 {
             self.failures_in_row = 0;
             self.evidence = CircuitEvidence::default();
@@ -276,8 +283,8 @@ impl Circuit {
         };
     }
 
-    /// Counts a failure, and returns its weight: whether it counts towards both the failure rate and the failures in a row, only
-    /// towards the failures in a row, or not at all.
+    /// Counts a failure, and returns its weight: whether it counts towards both the failure rate and the
+    /// failures in a row, only towards the failures in a row, or not at all.
     fn count_failure(&mut self, call: CountedCall, window: Nanos, now: ClusterTime) -> Weight {
         let weight = if call.uses_evidence() {
             self.evidence.record_endpoint_failure(call.endpoint, window, now)
@@ -309,7 +316,8 @@ impl Circuit {
         closed_status
     }
 
-    /// Whether enough consecutive calls have failed. A call in flight between them breaks the run, because it may yet succeed.
+    /// Whether enough consecutive calls have failed. A call in flight between them breaks the run, because it
+    /// may yet succeed.
     fn has_failed_in_a_row(&self, call: CountedCall, breaker: &CircuitBreaker) -> bool {
         let needed = breaker.consecutive_failures;
         let is_threshold_off = needed == 0;
@@ -333,13 +341,15 @@ impl Circuit {
         if is_threshold_off || calls < u64::from(breaker.minimum_calls) || failures * 100 < calls * percent {
             return false;
         }
-        // Check again with the earlier calls in flight counted as successes, because errors often return sooner than successes.
+        // Check again with the earlier calls in flight counted as successes, because errors often return
+        // sooner than successes.
         let Some((open_calls, permit)) = call.open_calls.zip(call.permit) else { return true };
         let in_flight = open_calls.count(None, permit, call.key, now - breaker.window);
         failures * 100 >= (calls + in_flight) * percent
     }
 
-    /// Records an outcome while the circuit is not closed. Returns the new status if the circuit closes or opens again.
+    /// Records an outcome while the circuit is not closed. Returns the new status if the circuit closes or
+    /// opens again.
     fn count_probe(
         &mut self,
         permit: Option<PermitId>,
@@ -372,8 +382,9 @@ impl Circuit {
         *opened = OpenState::at(now, opened.times_opened.saturating_add(1), breaker, cause);
     }
 
-    /// Closes and resets the circuit if it has been half-open for long enough without a failed probe. Returns the new
-    /// status in that case. Later reports about its probes, and about all permits up to the id `last_granted`, are ignored.
+    /// Closes and resets the circuit if it has been half-open for long enough without a failed probe. Returns
+    /// the new status in that case. Later reports about its probes, and about all permits up to the id
+    /// `last_granted`, are ignored.
     fn close_if_timed_out(
         &mut self,
         last_granted: PermitId,
@@ -391,7 +402,8 @@ impl Circuit {
         self.opened.as_ref().filter(|opened| now < opened.closes_at(breaker))
     }
 
-    /// The status to report if the circuit closes now, including why it had opened. `None` if it is already closed.
+    /// The status to report if the circuit closes now, including why it had opened. `None` if it is already
+    /// closed.
     pub(crate) fn status_if_closed(&self, now: ClusterTime) -> Option<CircuitStatus> {
         let opened = self.opened.as_ref()?;
         Some(CircuitStatus {

@@ -1,14 +1,16 @@
 //! Helps the circuit breaker (`circuit.rs`) to tell an outage of the whole vendor from unrelated failures.
 //!
-//! Outcomes count in the order in which their permits were granted, because errors return sooner than successes, and timeouts
-//! later. A call that is still in flight may yet succeed, so it interrupts a run of failures.
+//! Outcomes count in the order in which their permits were granted, because errors return sooner than
+//! successes, and timeouts later. A call that is still in flight may yet succeed, so it interrupts a run of
+//! failures.
 //!
-//! One broken endpoint is not an outage. While calls to `/contacts` succeed (are *served*), only the first of many failures of
-//! `/search` counts. The breaker has two thresholds, and that failure counts towards them as follows:
+//! One broken endpoint is not an outage. While calls to `/contacts` succeed (are *served*), only the first of
+//! many failures of `/search` counts. The breaker has two thresholds, and that failure counts towards them as
+//! follows:
 //!
 //! * Towards the failures in a row: always.
-//! * Towards the failure rate: only if `/search` was recently served. Otherwise paths that contain a name would inflate the rate,
-//!   because each of them looks like another endpoint that fails for the first time.
+//! * Towards the failure rate: only if `/search` was recently served. Otherwise paths that contain a name
+//!   would inflate the rate, because each of them looks like another endpoint that fails for the first time.
 
 use std::collections::BTreeSet;
 
@@ -25,15 +27,18 @@ const FAILURES_MAX: usize = 256;
 /// The maximum number of failing endpoints that are kept. This many are an outage anyway.
 const ENDPOINTS_MAX: usize = 64;
 
-/// The number of served endpoints that are kept. If one of them breaks, the other shows that the vendor still serves calls.
+/// The number of served endpoints that are kept. If one of them breaks, the other shows that the vendor still
+/// serves calls.
 const SERVED_MAX: usize = 2;
 
-/// The maximum number of permits that are examined when counting the calls in flight. It bounds the work per failure.
+/// The maximum number of permits that are examined when counting the calls in flight. It bounds the work per
+/// failure.
 const OPEN_CALLS_MAX: usize = 512;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::state) struct CircuitEvidence {
-    /// The id of the newest permit whose call has succeeded, or 0 if there is none. Ids grow in the order of the grants.
+    /// The id of the newest permit whose call has succeeded, or 0 if there is none. Ids grow in the order of
+    /// the grants.
     #[n(0)]
     newest_served: u64,
     /// The current run of failures: the permits after `newest_served` whose calls have failed.
@@ -90,7 +95,8 @@ impl CircuitEvidence {
         self.failed.len() as u32
     }
 
-    /// Records a failure of `endpoint`, and returns how it counts. Successes older than `window` are forgotten.
+    /// Records a failure of `endpoint`, and returns how it counts. Successes older than `window` are
+    /// forgotten.
     pub fn record_endpoint_failure(&mut self, endpoint: &Label, window: Nanos, now: ClusterTime) -> Weight {
         let was_served = self.served.iter().any(|(served, _)| served == endpoint);
         self.served.retain(|(served, at)| served != endpoint && now.since(*at) <= window);
@@ -109,7 +115,8 @@ impl CircuitEvidence {
         }
     }
 
-    /// Records a failure that counts, and returns whether it extends the failures in a row: no later call has succeeded.
+    /// Records a failure that counts, and returns whether it extends the failures in a row: no later call has
+    /// succeeded.
     pub fn extend_failure_run(&mut self, permit: Option<PermitId>) -> bool {
         // Without a permit id the order is unknown, so the failure is taken to be the newest call.
         let Some(permit) = permit else { return true };
@@ -133,8 +140,8 @@ impl CircuitEvidence {
 }
 
 impl OpenCalls<'_> {
-    /// Counts the calls in flight whose permits lie between `after` and `before`, and were granted at `since` or later. Only the
-    /// calls with the API key `key` count, or all calls if `key` is empty.
+    /// Counts the calls in flight whose permits lie between `after` and `before`, and were granted at `since`
+    /// or later. Only the calls with the API key `key` count, or all calls if `key` is empty.
     pub(in crate::state) fn count(
         self,
         after: Option<&PermitId>,
@@ -148,7 +155,8 @@ impl OpenCalls<'_> {
         let mut count = 0;
         for id in leased.chain(settleable).take(OPEN_CALLS_MAX) {
             let Some(permit) = self.permits.get(id) else { continue };
-            // An unanswered permit was released without a response, and is stored only because its slots are still taken.
+            // An unanswered permit was released without a response, and is stored only because its slots are
+            // still taken.
             let is_in_flight = !permit.reported && !permit.is_unanswered;
             let matches_key = key.is_empty() || permit.key == *key;
             if is_in_flight && matches_key && permit.granted_at >= since {

@@ -1,10 +1,11 @@
-//! The health of a vendor, for one key, for a resource as a whole, or for some calls: its circuit breaker, and the pace.
+//! The health of a vendor, for one key, for a resource as a whole, or for some calls: its circuit breaker,
+//! and the pace.
 //!
-//! Rates are in millionths of a cost unit per second. `Rates` holds the inputs for a pace: the resource's feedback
-//! rules, and the rate that its limits allow.
+//! Rates are in millionths of a cost unit per second. `Rates` holds the inputs for a pace: the resource's
+//! feedback rules, and the rate that its limits allow.
 //!
-//! Before log version 6, the limiter itself lowered the rate after refusals. The fields for that remain, for `replay.rs` and
-//! `legacy/`. From version 6 on, rates are lowered through `restrictions.rs` instead.
+//! Before log version 6, the limiter itself lowered the rate after refusals. The fields for that remain, for
+//! `replay.rs` and `legacy/`. From version 6 on, rates are lowered through `restrictions.rs` instead.
 
 use minicbor::{Decode, Encode};
 
@@ -23,7 +24,8 @@ use crate::{
     },
 };
 
-/// The health record of one key, resource or group of calls. `Conditions` maps a resource's keys to these records.
+/// The health record of one key, resource or group of calls. `Conditions` maps a resource's keys to these
+/// records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::state) struct Condition {
     #[n(0)]
@@ -35,11 +37,12 @@ pub(in crate::state) struct Condition {
     /// When the vendor last refused (throttled) a call.
     #[n(3)]
     pub refused: Option<ClusterTime>,
-    /// The last permit that was granted before an operator resumed the key, or before an older log version lowered the rate.
-    /// Refusals of permits up to this id are ignored.
+    /// The last permit that was granted before an operator resumed the key, or before an older log version
+    /// lowered the rate. Refusals of permits up to this id are ignored.
     #[n(4)]
     pub lowered_after: u64,
-    /// The recent grants and refusals, from which log versions 4 and 5 compute the rate that the vendor accepts.
+    /// The recent grants and refusals, from which log versions 4 and 5 compute the rate that the vendor
+    /// accepts.
     #[cbor(n(5), default, skip_if = "RecentCalls::is_empty")]
     pub load: RecentCalls,
     /// The state of the reaction to refusals under log version 4.
@@ -91,7 +94,8 @@ impl Condition {
         })
     }
 
-    /// Whether past refusals no longer matter: the rate has recovered, and a new refusal would count as the first.
+    /// Whether past refusals no longer matter: the rate has recovered, and a new refusal would count as the
+    /// first.
     pub fn has_recovered(&self, recovery: Nanos, now: ClusterTime) -> bool {
         let quiet_time_needed = recovery.max(NOISY_FOR);
         self.active_pace(now).is_none()
@@ -108,8 +112,8 @@ impl Condition {
         self.active_pace(now).is_some_and(|pace| pace.cause() == Some(PaceCause::Refusals))
     }
 
-    /// Counts a grant, and debits it from the reduced rate (the pace), if there is one. The closure `window` returns
-    /// [`Rates::window`].
+    /// Counts a grant, and debits it from the reduced rate (the pace), if there is one. The closure `window`
+    /// returns [`Rates::window`].
     pub fn record_grant(
         &mut self,
         permit: PermitId,
@@ -141,8 +145,9 @@ impl Condition {
         }
     }
 
-    /// Schedules the return to the full rate after a vendor pause that ends at `until`. If the rate is already reduced, its
-    /// recovery is postponed. Otherwise the rate starts low at that time, and rises gradually.
+    /// Schedules the return to the full rate after a vendor pause that ends at `until`. If the rate is
+    /// already reduced, its recovery is postponed. Otherwise the rate starts low at that time, and rises
+    /// gradually.
     pub fn ramp_up_after_pause(&mut self, rates: Rates, until: ClusterTime, now: ClusterTime) {
         match self.pace.as_mut().filter(|pace| !pace.is_over(now)) {
             Some(pace) => pace.postpone(until, now),
@@ -150,8 +155,9 @@ impl Condition {
         }
     }
 
-    /// Schedules a gradual rise to the full rate, from `begins_at` on, after a pause of length `pause`. The target rate
-    /// is computed now and not at `begins_at`, because it depends on the recent throughput, which drops during the pause.
+    /// Schedules a gradual rise to the full rate, from `begins_at` on, after a pause of length `pause`. The
+    /// target rate is computed now and not at `begins_at`, because it depends on the recent throughput, which
+    /// drops during the pause.
     pub fn ramp(
         &mut self,
         rates: Rates,
@@ -170,8 +176,8 @@ impl Condition {
         };
     }
 
-    /// The highest sustained rate that the limits allow, or the recent throughput if that is higher. `None` if neither is known,
-    /// so that there is no rate to slow down from.
+    /// The highest sustained rate that the limits allow, or the recent throughput if that is higher. `None`
+    /// if neither is known, so that there is no rate to slow down from.
     pub(super) fn full_rate(&self, rates: Rates, now: ClusterTime) -> Option<u64> {
         // `None` is less than any `Some`, so each `max` ignores an unknown rate.
         let measured = Some(self.throughput.rate(now));

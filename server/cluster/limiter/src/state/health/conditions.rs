@@ -1,8 +1,9 @@
 //! The health of a resource's vendor: circuit breakers and paces, by key.
 //!
-//! The limiter asks `obstruction` before it grants a permit, and then calls `record_grant` and `record_outcome` (`outcomes.rs`).
-//! For example, after many failures with the key `blue`, its circuit opens and obstructs that key. When the
-//! circuit closes, a ramp returns the key gradually to its full rate. `replay.rs` has the methods for old Raft log entries.
+//! The limiter asks `obstruction` before it grants a permit, and then calls `record_grant` and
+//! `record_outcome` (`outcomes.rs`). For example, after many failures with the key `blue`, its circuit opens
+//! and obstructs that key. When the circuit closes, a ramp returns the key gradually to its full rate.
+//! `replay.rs` has the methods for old Raft log entries.
 
 mod outcomes;
 
@@ -35,8 +36,8 @@ pub(crate) struct Conditions {
     /// The health of each key. The empty key stands for the whole resource.
     #[n(0)]
     pub(super) by_key: SmallMap<Label, Condition>,
-    /// The most recent permits that were reported as throttled, failed or timed out, at or after their release. Used to ignore
-    /// duplicate reports.
+    /// The most recent permits that were reported as throttled, failed or timed out, at or after their
+    /// release. Used to ignore duplicate reports.
     #[n(1)]
     reported_failures: BTreeSet<u64>,
     /// The calls that failed recently, so that a call and its retries count as a single failure.
@@ -75,19 +76,21 @@ pub(crate) struct EndedCall<'a> {
     pub is_retry: bool,
     /// The vendor rejected the key, so the key must be taken out of rotation.
     pub suspends_key: bool,
-    /// The resource's unreleased permits, for counting calls in flight. `None` before log version 6, which introduced that.
+    /// The resource's unreleased permits, for counting calls in flight. `None` before log version 6, which
+    /// introduced that.
     pub open_calls: Option<OpenCalls<'a>>,
 }
 
 /// The key under which `Conditions::by_key` stores the health of the whole resource.
 const WHOLE_RESOURCE: &str = "";
 
-/// The capacity of `reported_failures`. When the set is full, a report about a permit older than all its entries is ignored.
+/// The capacity of `reported_failures`. When the set is full, a report about a permit older than all its
+/// entries is ignored.
 const REPORTED_FAILURES_MAX: usize = 256;
 
 impl Conditions {
-    /// Checks all circuit breakers and reduced rates that apply to the key. If any blocks a grant now, returns the obstruction
-    /// that ends last.
+    /// Checks all circuit breakers and reduced rates that apply to the key. If any blocks a grant now,
+    /// returns the obstruction that ends last.
     pub(crate) fn obstruction(
         &self,
         resource: &Resource,
@@ -105,8 +108,8 @@ impl Conditions {
         longest
     }
 
-    /// Records that a permit's call was throttled, failed or timed out. The permit need not be stored any more. Returns `true` if
-    /// the report is a duplicate, or is too old to check.
+    /// Records that a permit's call was throttled, failed or timed out. The permit need not be stored any
+    /// more. Returns `true` if the report is a duplicate, or is too old to check.
     pub(crate) fn check_duplicate_and_record_failure(&mut self, permit: PermitId) -> bool {
         let is_full = self.reported_failures.len() >= REPORTED_FAILURES_MAX;
         let is_too_late = is_full && self.reported_failures.first().is_some_and(|oldest| permit.0 < *oldest);
@@ -125,7 +128,8 @@ impl Conditions {
 
     /// Records the outcome of one attempt of a call, and returns whether it was a failed retry.
     ///
-    /// `last_granted` is the newest permit so far. If this attempt failed, an attempt with a later permit counts as its retry.
+    /// `last_granted` is the newest permit so far. If this attempt failed, an attempt with a later permit
+    /// counts as its retry.
     pub(crate) fn note_try(
         &mut self,
         call: CallId,
@@ -142,12 +146,14 @@ impl Conditions {
                 self.failed_calls.succeeded(call);
                 false
             }
-            // These outcomes do not show whether the vendor has recovered, so an earlier failure stays on record.
+            // These outcomes do not show whether the vendor has recovered, so an earlier failure stays on
+            // record.
             CallOutcome::ClientError | CallOutcome::NotSent | CallOutcome::Unknown => false,
         }
     }
 
-    /// Decides whether a failed call may be retried. If so, the first report of the failure debits the retry budget.
+    /// Decides whether a failed call may be retried. If so, the first report of the failure debits the retry
+    /// budget.
     pub(crate) fn allow_retry(&mut self, cost: u64, was_reported: bool, now: ClusterTime) -> Retries {
         let throughput = match self.by_key.get(WHOLE_RESOURCE) {
             Some((_, whole_resource)) => whole_resource.throughput,
@@ -176,8 +182,8 @@ impl Conditions {
         condition.circuit.status(breaker, now).is_some_and(|status| status.state != CircuitState::Closed)
     }
 
-    /// Whether the key or the whole resource has a reduced rate of grants. The result may still be `true` after the rate has
-    /// recovered.
+    /// Whether the key or the whole resource has a reduced rate of grants. The result may still be `true`
+    /// after the rate has recovered.
     pub(crate) fn is_paced(&self, key: &Label) -> bool {
         self.applying_to(key).any(|(_, condition)| condition.pace.is_some())
     }
@@ -187,12 +193,14 @@ impl Conditions {
         self.applying_to(key).any(|(_, condition)| condition.is_backing_off(now))
     }
 
-    /// Whether the outcome of a circuit breaker's probe (test call) for the key, or for the resource as a whole, is still to be reported.
+    /// Whether the outcome of a circuit breaker's probe (test call) for the key, or for the resource as a
+    /// whole, is still to be reported.
     pub(crate) fn awaits_probes(&self, key: &Label) -> bool {
         self.applying_to(key).any(|(_, condition)| condition.circuit.awaits_probes())
     }
 
-    /// If the permit is for a circuit breaker's test call, extends that call's deadline after its lease was renewed.
+    /// If the permit is for a circuit breaker's test call, extends that call's deadline after its lease was
+    /// renewed.
     pub(crate) fn extend_probe(
         &mut self,
         resource: &Resource,
@@ -213,8 +221,9 @@ impl Conditions {
         }
     }
 
-    /// Checks whether `key` or the whole resource is restricted, by a reduced rate or by a circuit breaker that allows only test
-    /// calls. Yields `key` if the key is restricted, and the empty label if the whole resource is.
+    /// Checks whether `key` or the whole resource is restricted, by a reduced rate or by a circuit breaker
+    /// that allows only test calls. Yields `key` if the key is restricted, and the empty label if the whole
+    /// resource is.
     pub(crate) fn rationed<'a>(
         &'a self,
         resource: &Resource,
@@ -231,8 +240,9 @@ impl Conditions {
         })
     }
 
-    /// Records that a permit was granted. Closes any circuit breaker that has been half-open for long enough without a failure,
-    /// and returns those changes. The rate of grants then rises gradually, starting with this permit.
+    /// Records that a permit was granted. Closes any circuit breaker that has been half-open for long enough
+    /// without a failure, and returns those changes. The rate of grants then rises gradually, starting with
+    /// this permit.
     pub(crate) fn record_grant(
         &mut self,
         resource: &Resource,
@@ -260,7 +270,8 @@ impl Conditions {
         changes
     }
 
-    /// Removes a call that was never sent from the measured rates, and refunds it to any reduced rates that it was debited from.
+    /// Removes a call that was never sent from the measured rates, and refunds it to any reduced rates that
+    /// it was debited from.
     pub(crate) fn refund_unsent(
         &mut self,
         key: &Label,
@@ -275,8 +286,9 @@ impl Conditions {
         }
     }
 
-    /// Schedules the key's return to the full rate after a vendor pause that ends at `until`. If the rate is already reduced, its
-    /// recovery is postponed. Otherwise the rate starts low at that time, and rises gradually.
+    /// Schedules the key's return to the full rate after a vendor pause that ends at `until`. If the rate is
+    /// already reduced, its recovery is postponed. Otherwise the rate starts low at that time, and rises
+    /// gradually.
     pub(crate) fn ramp_up_after_pause(
         &mut self,
         resource: &Resource,
@@ -288,14 +300,14 @@ impl Conditions {
         self.condition_mut(key).ramp_up_after_pause(Rates::of_key(resource, key, version), until, now);
     }
 
-    /// The last permit that was granted before an operator resumed the key, or before an older log version lowered its rate.
-    /// Permit 0 if neither has happened.
+    /// The last permit that was granted before an operator resumed the key, or before an older log version
+    /// lowered its rate. Permit 0 if neither has happened.
     pub(crate) fn resumed_after(&self, key: &Label) -> PermitId {
         PermitId(self.by_key.get(key).map_or(0, |(_, condition)| condition.lowered_after))
     }
 
-    /// Resets the circuit breakers and reduced rates of keys that an operator has resumed, and returns the circuits that close.
-    /// Later reports about permits up to `last_granted` are ignored.
+    /// Resets the circuit breakers and reduced rates of keys that an operator has resumed, and returns the
+    /// circuits that close. Later reports about permits up to `last_granted` are ignored.
     pub(crate) fn forget(
         &mut self,
         resource: &ResourceName,
@@ -318,8 +330,8 @@ impl Conditions {
         closed
     }
 
-    /// Drops the state of keys that the new definition no longer has, and resets the circuits if the circuit breaker's settings
-    /// changed.
+    /// Drops the state of keys that the new definition no longer has, and resets the circuits if the circuit
+    /// breaker's settings changed.
     pub(crate) fn redefine(&mut self, old: &Resource, new: &Resource) {
         self.by_key.retain(|key| key.is_empty() || new.keys.contains(key));
         if old.circuit_breaker != new.circuit_breaker {
@@ -340,8 +352,8 @@ impl Conditions {
         conditions.filter(|condition| condition.circuit.is_some() || condition.pace.is_some()).collect()
     }
 
-    /// Whether no past failure or refusal affects later calls any more. A circuit that has opened matters until a permit has
-    /// closed it, because that permit starts a ramp.
+    /// Whether no past failure or refusal affects later calls any more. A circuit that has opened matters
+    /// until a permit has closed it, because that permit starts a ramp.
     pub(in crate::state) fn are_forgotten(&self, resource: &Resource, now: ClusterTime) -> bool {
         let recovery = resource.feedback.pace_recovery;
         let have_recovered = self.by_key.iter().all(|(_, condition)| {
@@ -363,14 +375,16 @@ impl Conditions {
     }
 }
 
-/// Yields the empty label `whole`, which stands for the whole resource, and then `key` unless it is empty too.
+/// Yields the empty label `whole`, which stands for the whole resource, and then `key` unless it is empty
+/// too.
 fn resource_and_key<'a>(whole: &'a Label, key: &'a Label) -> impl Iterator<Item = &'a Label> {
     let key = if key.is_empty() { None } else { Some(key) };
     std::iter::once(whole).chain(key)
 }
 
 impl Condition {
-    /// Describes a change of the circuit breaker's state. If it has closed, also starts the gradual return to the full rate.
+    /// Describes a change of the circuit breaker's state. If it has closed, also starts the gradual return to
+    /// the full rate.
     fn handle_circuit_change(
         &mut self,
         resource: &Resource,

@@ -6,11 +6,12 @@ use minicbor::{Decode, Encode};
 
 use crate::model::{CallId, ClusterTime, Label, Nanos, PermitId};
 
-/// How long a failed call is remembered. It exceeds the longest retry delay of Tollgate's clients. Documented in the public API.
+/// How long a failed call is remembered. It exceeds the longest retry delay of Tollgate's clients. Documented
+/// in the public API.
 const REMEMBERED_FOR: Nanos = Nanos::from_secs(120);
 
-/// The maximum number of failed calls that are remembered; the oldest is evicted first. This many failures indicate an outage
-/// anyway.
+/// The maximum number of failed calls that are remembered; the oldest is evicted first. This many failures
+/// indicate an outage anyway.
 const CALLS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -34,8 +35,8 @@ impl FailedCalls {
         self.0.is_empty()
     }
 
-    /// Records a failure, and returns whether the attempt was a retry: its permit was granted after the same call last failed.
-    /// Identical calls that were in flight together count separately.
+    /// Records a failure, and returns whether the attempt was a retry: its permit was granted after the same
+    /// call last failed. Identical calls that were in flight together count separately.
     pub fn failed(
         &mut self,
         call: CallId,

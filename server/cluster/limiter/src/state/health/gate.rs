@@ -17,7 +17,8 @@ impl Gate {
         Gate::Shut { reason: DenialReason::Paused { key, pause: Box::new(pause), calls: None }, opens_in }
     }
 
-    /// Combines two checks of whether a key may be used. Returns the one that blocks the key for longer, or `self` on a tie.
+    /// Combines two checks of whether a key may be used. Returns the one that blocks the key for longer, or
+    /// `self` on a tie.
     pub(crate) fn and(self, other: Gate) -> Gate {
         match (&self, &other) {
             (_, Gate::Open) => self,

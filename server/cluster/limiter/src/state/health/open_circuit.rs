@@ -1,4 +1,5 @@
-//! The deadlines, test calls (probes) and cause of a circuit breaker that has opened. `circuit.rs` decides the transitions.
+//! The deadlines, test calls (probes) and cause of a circuit breaker that has opened. `circuit.rs` decides
+//! the transitions.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ pub(super) struct OpenState {
     /// How often the circuit has opened since it was last closed. At least 1.
     #[n(1)]
     pub times_opened: u32,
-    /// The deadline of each probe whose outcome has not been reported. After its deadline, another probe may start.
-    /// The entry stays for a while, so that a late report still counts.
+    /// The deadline of each probe whose outcome has not been reported. After its deadline, another probe may
+    /// start. The entry stays for a while, so that a late report still counts.
     #[n(2)]
     pub probes: BTreeMap<PermitId, ClusterTime>,
     /// The number of probes that have succeeded since the circuit last opened.
@@ -51,7 +52,8 @@ pub(super) struct OpenCause {
 }
 
 impl OpenState {
-    /// Exponential backoff: open for twice as long each time, `open_for · 2^(times_opened − 1)`, at most `max_open_for`.
+    /// Exponential backoff: open for twice as long each time, `open_for · 2^(times_opened − 1)`, at most
+    /// `max_open_for`.
     pub fn at(
         now: ClusterTime,
         times_opened: u32,
@@ -64,8 +66,8 @@ impl OpenState {
         OpenState { until, times_opened, probes: BTreeMap::new(), succeeded: 0, cause, failure_took: None }
     }
 
-    /// How long a probe holds back the next one. If it lasts much longer than a failure, the vendor is probably working on it.
-    /// A breaker that the user has tuned does exactly what its settings say.
+    /// How long a probe holds back the next one. If it lasts much longer than a failure, the vendor is
+    /// probably working on it. A breaker that the user has tuned does exactly what its settings say.
     pub fn probe_timeout(&self, breaker: &CircuitBreaker) -> Nanos {
         let has_default_settings =
             *breaker == CircuitBreaker { scope: breaker.scope, ..CircuitBreaker::default() };
@@ -75,14 +77,15 @@ impl OpenState {
         }
     }
 
-    /// When the circuit closes automatically if no probe fails. Without this timeout, a circuit would never close if
-    /// clients report only failures. The timeout is at least `probe_timeout`, so that a hanging probe has time to fail.
+    /// When the circuit closes automatically if no probe fails. Without this timeout, a circuit would never
+    /// close if clients report only failures. The timeout is at least `probe_timeout`, so that a hanging
+    /// probe has time to fail.
     pub fn closes_at(&self, breaker: &CircuitBreaker) -> ClusterTime {
         self.until + breaker.max_open_for.max(breaker.probe_timeout)
     }
 
-    /// Builds a partial status that says only when and why the circuit opened. Returns the default status if that was not
-    /// recorded.
+    /// Builds a partial status that says only when and why the circuit opened. Returns the default status if
+    /// that was not recorded.
     pub fn status_with_cause(&self, now: ClusterTime) -> CircuitStatus {
         let Some(cause) = &self.cause else { return CircuitStatus::default() };
         CircuitStatus {

@@ -1,15 +1,17 @@
 //! A *pace* is a temporary rate limit that rises linearly to the full rate, and then ends.
 //!
-//! It has two uses. After a pause it is the *ramp*, which grants the waiting requests gradually instead of all at once. A ramp
-//! applies to a key, or to one limit that the vendor had blocked (`vendor_reported.rs`). After the vendor has throttled calls,
-//! log versions before 6 also use a pace to slow down, which may stay flat before it rises (`pace/legacy.rs`).
+//! It has two uses. After a pause it is the *ramp*, which grants the waiting requests gradually instead of
+//! all at once. A ramp applies to a key, or to one limit that the vendor had blocked (`vendor_reported.rs`).
+//! After the vendor has throttled calls, log versions before 6 also use a pace to slow down, which may stay
+//! flat before it rises (`pace/legacy.rs`).
 //!
-//! A rate that rises from r to f within D has allowed N(t) = t · (r + (f − r) · t / 2D) by the time t. A request is granted once
-//! N(t) covers all earlier grants, regardless of its own cost. So a large request is never starved; the requests after it wait
-//! longer. Unused allowance expires after a second, so that a quiet hour is not followed by a burst.
+//! A rate that rises from r to f within D has allowed N(t) = t · (r + (f − r) · t / 2D) by the time t. A
+//! request is granted once N(t) covers all earlier grants, regardless of its own cost. So a large request is
+//! never starved; the requests after it wait longer. Unused allowance expires after a second, so that a quiet
+//! hour is not followed by a burst.
 //!
-//! Rates are in millionths of a unit per second, and amounts in millionths of a unit. Rates are below 2^64 and times below 2^47
-//! ns (a day), so products fit in 128 bits.
+//! Rates are in millionths of a unit per second, and amounts in millionths of a unit. Rates are below 2^64
+//! and times below 2^47 ns (a day), so products fit in 128 bits.
 
 mod legacy;
 
@@ -45,7 +47,8 @@ pub(crate) struct Pace {
     /// How long the rate stays at its initial value, `from`, before it rises.
     #[cbor(n(6), default, skip_if = "is_zero")]
     flat_for: Nanos,
-    /// Set if the pace raises its rate to find out how much the vendor accepts. Only log version 5 creates such paces.
+    /// Set if the pace raises its rate to find out how much the vendor accepts. Only log version 5 creates
+    /// such paces.
     #[n(7)]
     probing: Option<Probing>,
 }
@@ -128,7 +131,8 @@ impl Pace {
         if is_allowed(now) {
             return Nanos::ZERO;
         }
-        // `is_allowed` is monotonic and true at the end of the pace, so a binary search finds the first time at which it holds.
+        // `is_allowed` is monotonic and true at the end of the pace, so a binary search finds the first time
+        // at which it holds.
         let mut too_early = now.0;
         let mut late_enough = self.ends_at().0;
         while late_enough - too_early > 1 {
@@ -149,14 +153,15 @@ impl Pace {
             None => UNUSED_ALLOWANCE_LASTS,
             Some(_) => Probing::unused_allowance_lasts(rate, cost),
         };
-        // Keep only the unused allowance that accrues within `unused_lasts`, and treat older allowance as spent.
+        // Keep only the unused allowance that accrues within `unused_lasts`, and treat older allowance as
+        // spent.
         let kept = u128::from(rate) * u128::from(unused_lasts.0) / u128::from(NANOS_PER_SECOND);
         let expired = self.allowed(now).saturating_sub(kept);
         self.spent = self.spent.max(expired) + u128::from(cost) * u128::from(MICROS);
     }
 
-    /// Refunds a call that was never sent. Does nothing if the permit was granted before the pace began, because
-    /// it is then unknown whether the permit was debited here.
+    /// Refunds a call that was never sent. Does nothing if the permit was granted before the pace began,
+    /// because it is then unknown whether the permit was debited here.
     pub(crate) fn refund(&mut self, cost: u64, granted_at: ClusterTime) {
         if granted_at >= self.began {
             self.spent = self.spent.saturating_sub(u128::from(cost) * u128::from(MICROS));
@@ -204,20 +209,23 @@ impl Pace {
     }
 }
 
-/// The settings of a pace that searches for the vendor's real limit. Such a pace spaces its grants evenly. Its rate rises by
-/// doubling, so it overshoots a low limit by no larger a fraction than a high limit.
+/// The settings of a pace that searches for the vendor's real limit. Such a pace spaces its grants evenly.
+/// Its rate rises by doubling, so it overshoots a low limit by no larger a fraction than a high limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Probing {
-    /// The rate that the vendor accepted, for status output. `None` if the initial rate is a guess, or exceeds the defined rate.
+    /// The rate that the vendor accepted, for status output. `None` if the initial rate is a guess, or
+    /// exceeds the defined rate.
     #[n(0)]
     pub accepted: Option<u64>,
     /// The slope of the first segment of the rise, as the time in which it would double the initial rate.
     #[n(1)]
     pub doubles_in: Nanos,
-    /// If the rate gets this high, the vendor has probably lifted its limit. Each later doubling takes a quarter of `doubles_in`.
+    /// If the rate gets this high, the vendor has probably lifted its limit. Each later doubling takes a
+    /// quarter of `doubles_in`.
     #[n(2)]
     pub steep_from: u64,
-    /// The rate that the resource's limits define, for status output. `None` if there is none, or if the initial rate is higher.
+    /// The rate that the resource's limits define, for status output. `None` if there is none, or if the
+    /// initial rate is higher.
     #[n(3)]
     pub stated: Option<u64>,
 }
@@ -243,7 +251,8 @@ impl Segment {
 /// How far a pace has risen.
 struct Progress {
     rate: u64,
-    /// The rate times nanoseconds, summed over the rise so far. Divided by a second, it is the amount that the rise has allowed.
+    /// The rate times nanoseconds, summed over the rise so far. Divided by a second, it is the amount that
+    /// the rise has allowed.
     integral: u128,
 }
 
@@ -281,7 +290,8 @@ mod tests {
                 if pace.is_over(now) {
                     break;
                 }
-                // The allowance is the area under the rising rate. Both sides are multiplied out to avoid division.
+                // The allowance is the area under the rising rate. Both sides are multiplied out to avoid
+                // division.
                 let t = u128::from(now.since(began).0);
                 let from = u128::from(from);
                 let full = u128::from(full);
@@ -335,7 +345,8 @@ mod tests {
             pace.spend(1, now);
             granted += 1;
         }
-        // Ten that were allowed in the last second, and one more, because nothing was granted beyond the rate before it.
+        // Ten that were allowed in the last second, and one more, because nothing was granted beyond the rate
+        // before it.
         assert_eq!(granted, 11);
     }
 }

@@ -1,6 +1,7 @@
 //! Derives rates from a resource's limits, to plan the ramp after a pause or an outage.
 //!
-//! Rates are in millionths of a cost unit per second, so a limit of 120 calls a minute has the rate 2,000,000.
+//! Rates are in millionths of a cost unit per second, so a limit of 120 calls a minute has the rate
+//! 2,000,000.
 
 use super::pace::{MICROS, Pace};
 use crate::model::{
@@ -18,15 +19,15 @@ pub(crate) struct Rates<'a> {
     pub rules: &'a FeedbackRules,
     /// The highest sustained rate that any limit allows. `None` if no rate limit applies.
     pub by_limits: Option<u64>,
-    /// The time over which the vendor's accepted rate is measured: the period of the fastest limit, clamped to between 1 and 60
-    /// seconds.
+    /// The time over which the vendor's accepted rate is measured: the period of the fastest limit, clamped
+    /// to between 1 and 60 seconds.
     pub window: Nanos,
     pub version: LogVersion,
 }
 
 impl<'a> Rates<'a> {
-    /// Computes the rates from whichever of `limits` allows the most calls per second. Each limit comes with its number of
-    /// counters, which multiplies its rate.
+    /// Computes the rates from whichever of `limits` allows the most calls per second. Each limit comes with
+    /// its number of counters, which multiplies its rate.
     pub fn by_fastest<'l>(
         limits: impl Iterator<Item = (&'l Limit, u64)>,
         rules: &'a FeedbackRules,
@@ -54,8 +55,9 @@ impl<'a> Rates<'a> {
     }
 }
 
-/// How long the gradual rise to the full rate lasts after a pause: at most half as long as the pause. The rise averages about
-/// half the full rate, so it costs at most a quarter of the throughput that the pause itself cost.
+/// How long the gradual rise to the full rate lasts after a pause: at most half as long as the pause. The
+/// rise averages about half the full rate, so it costs at most a quarter of the throughput that the pause
+/// itself cost.
 pub(super) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVersion) -> Nanos {
     // Before log version 4, the rise took the full configured time even after a short pause.
     if version >= LogVersion::SLOWDOWN_TO_ACCEPTED_RATE {
@@ -65,12 +67,14 @@ pub(super) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVer
     }
 }
 
-/// Builds the schedule by which the rate of grants rises again after the vendor has blocked a limit from `now` until
-/// `begins_at`. Returns `None` if the rise would take no time, and for a concurrency limit, which has no rate.
+/// Builds the schedule by which the rate of grants rises again after the vendor has blocked a limit from
+/// `now` until `begins_at`. Returns `None` if the rise would take no time, and for a concurrency limit, which
+/// has no rate.
 ///
-/// The rate starts at a fraction of the limit's sustained rate. It ends at the sustained rate or, if that is higher, at the rate
-/// needed to grant the limit's whole amount during the rise. This matters for slow limits: 1,000 a day is one call in 86 s, so
-/// the rise would be over before the second call, and all remaining calls would then be granted at once.
+/// The rate starts at a fraction of the limit's sustained rate. It ends at the sustained rate or, if that is
+/// higher, at the rate needed to grant the limit's whole amount during the rise. This matters for slow
+/// limits: 1,000 a day is one call in 86 s, so the rise would be over before the second call, and all
+/// remaining calls would then be granted at once.
 pub(crate) fn ramp_of(
     kind: &LimitKind,
     rules: &FeedbackRules,
@@ -84,8 +88,8 @@ pub(crate) fn ramp_of(
         return None;
     }
     let steady = sustained_rate(kind)?;
-    // `full` must be high enough to grant the limit's whole amount during the rise. A linear rise from zero averages half of its
-    // final rate, so the final rate must be twice the amount divided by the duration.
+    // `full` must be high enough to grant the limit's whole amount during the rise. A linear rise from zero
+    // averages half of its final rate, so the final rate must be twice the amount divided by the duration.
     let full = steady.max(per_second(2 * kind.amount(), lasts));
     Some(Pace::rising(begins_at, share(steady, rules.ramp_from_percent), full, lasts))
 }

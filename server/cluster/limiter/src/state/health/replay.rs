@@ -1,11 +1,11 @@
-//! How the health records reacted to failed calls before log version 6. Nodes need this code only to replay old Raft log entries
-//! and to upgrade their state, so its behaviour must not change.
+//! How the health records reacted to failed calls before log version 6. Nodes need this code only to replay
+//! old Raft log entries and to upgrade their state, so its behaviour must not change.
 //!
 //! Before version 4, a refusal halves the rate of grants. Versions 4 and 5 follow the
 //! rate that the vendor accepts instead, with the algorithms in `legacy/`.
 //!
-//! An `action` is a call's endpoint or operation. `last_granted` is the id of the newest permit: ids rise, so it
-//! separates the calls granted so far from later calls.
+//! An `action` is a call's endpoint or operation. `last_granted` is the id of the newest permit: ids rise, so
+//! it separates the calls granted so far from later calls.
 
 use super::{
     condition::Condition,
@@ -25,8 +25,8 @@ use crate::{
     },
 };
 
-/// A refusal that is reported without a permit id cannot be ordered among the grants. It counts only if this much time has passed
-/// since the last counted refusal.
+/// A refusal that is reported without a permit id cannot be ordered among the grants. It counts only if this
+/// much time has passed since the last counted refusal.
 const UNORDERED_REFUSALS_APART: Nanos = Nanos::from_secs(1);
 
 impl Conditions {
@@ -39,7 +39,8 @@ impl Conditions {
         }
     }
 
-    /// The factor for a breaker's `consecutive_failures`. An endpoint that fails alone needs more failures to open the circuit.
+    /// The factor for a breaker's `consecutive_failures`. An endpoint that fails alone needs more failures to
+    /// open the circuit.
     pub(super) fn threshold_factor(&self, action: &Label) -> u32 {
         if self.failing_actions.fails_alone(action) { failing_actions::PATIENCE } else { 1 }
     }
@@ -64,8 +65,8 @@ impl Conditions {
         self.by_key.get(key).map(|(_, condition)| condition.load.clone()).unwrap_or_default()
     }
 
-    /// Handles a refusal that applies to all calls with this key, before log version 6.
-    /// Returns the end of the pause if a pause starts or gets longer. Versions before 4 only halve the rate here.
+    /// Handles a refusal that applies to all calls with this key, before log version 6. Returns the end of
+    /// the pause if a pause starts or gets longer. Versions before 4 only halve the rate here.
     pub(crate) fn record_refusal(
         &mut self,
         resource: &Resource,
@@ -84,10 +85,12 @@ impl Conditions {
         None
     }
 
-    /// Upgrades the state to log version 6, by dropping what older versions inferred from failed calls. Circuits and ramps stay.
+    /// Upgrades the state to log version 6, by dropping what older versions inferred from failed calls.
+    /// Circuits and ramps stay.
     ///
-    /// `lowered_after` is reset too. Older versions also set it when they lowered the rate, but version 6 would read it as an
-    /// operator's resume, and would ignore the waits that the vendor requests in its responses to earlier calls.
+    /// `lowered_after` is reset too. Older versions also set it when they lowered the rate, but version 6
+    /// would read it as an operator's resume, and would ignore the waits that the vendor requests in its
+    /// responses to earlier calls.
     pub(in crate::state) fn drop_legacy_restrictions(&mut self) {
         self.load_shedding = None;
         self.failing_actions = FailingActions::default();
@@ -124,10 +127,12 @@ impl Condition {
         }
     }
 
-    /// Handles a vendor's refusal in the way that log versions before [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`] did. Halves the
-    /// rate of grants if the vendor gave no retry time, or if it also refused a call within the last `pace_recovery`.
+    /// Handles a vendor's refusal in the way that log versions before
+    /// [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`] did. Halves the rate of grants if the vendor gave no retry
+    /// time, or if it also refused a call within the last `pace_recovery`.
     ///
-    /// Returns `false` if the refusal is ignored because its permit was granted before the last refusal that counted.
+    /// Returns `false` if the refusal is ignored because its permit was granted before the last refusal that
+    /// counted.
     pub fn halve(
         &mut self,
         rates: Rates,
@@ -137,7 +142,8 @@ impl Condition {
     ) -> bool {
         let since_last_refusal = self.refused.map(|last| now.since(last));
         let counts = match permit {
-            // `lowered_after` is the newest permit at the time of the last counted refusal, or of an operator's resume.
+            // `lowered_after` is the newest permit at the time of the last counted refusal, or of an
+            // operator's resume.
             Some(permit) => permit.0 > self.lowered_after,
             None => since_last_refusal.is_none_or(|ago| ago >= UNORDERED_REFUSALS_APART),
         };
@@ -170,8 +176,8 @@ impl Condition {
             None => full,
         };
 
-        // Halve the rate, but stay above the configured minimum, and never raise a rate that is already reduced. The further the
-        // rate falls, the longer it takes to recover.
+        // Halve the rate, but stay above the configured minimum, and never raise a rate that is already
+        // reduced. The further the rate falls, the longer it takes to recover.
         let floor = share(full, rules.pace_floor_percent);
         let from = (rate / 2).max(floor).min(reduced_rate.unwrap_or(full));
         let recovery = u128::from(rules.pace_recovery.0) * u128::from(full - from) / u128::from(full);

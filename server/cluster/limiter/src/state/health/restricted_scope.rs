@@ -1,8 +1,9 @@
 //! Enforces the pauses and the reduced rate of one group of calls, such as all searches with one API key.
 //!
-//! They have two sources. A *stated wait* comes from the vendor, for example in `Retry-After`. A *restriction* comes from the
-//! controller, which runs on the Raft leader and infers from failed calls how to slow down. `restrictions.rs` stores one
-//! `RestrictedScope` per group. It calls `gate` before a permit is granted, and `record_grant` afterwards.
+//! They have two sources. A *stated wait* comes from the vendor, for example in `Retry-After`. A
+//! *restriction* comes from the controller, which runs on the Raft leader and infers from failed calls how to
+//! slow down. `restrictions.rs` stores one `RestrictedScope` per group. It calls `gate` before a permit is
+//! granted, and `record_grant` afterwards.
 
 use minicbor::{Decode, Encode};
 
@@ -15,10 +16,11 @@ use crate::{
     state::{Gate, Pace},
 };
 
-/// If a grant comes late, the gap to the next grant shrinks by at most this much. It is small, because the vendor may allow no
-/// bursts.
+/// If a grant comes late, the gap to the next grant shrinks by at most this much. It is small, because the
+/// vendor may allow no bursts.
 const CATCH_UP_MAX: Nanos = Nanos::from_millis(2);
-/// Replaces `CATCH_UP_MAX` if calls are less than `FAST_GAP` apart, because network jitter bunches such calls anyway.
+/// Replaces `CATCH_UP_MAX` if calls are less than `FAST_GAP` apart, because network jitter bunches such calls
+/// anyway.
 const CATCH_UP_MAX_WHEN_FAST: Nanos = Nanos::from_millis(50);
 const FAST_GAP: Nanos = Nanos::from_millis(25);
 
@@ -26,12 +28,14 @@ const FAST_GAP: Nanos = Nanos::from_millis(25);
 pub(in crate::state) struct RestrictedScope {
     #[n(0)]
     wait: Option<StatedWait>,
-    /// The controller's pause, during which single test calls (probes) check whether the vendor has recovered.
+    /// The controller's pause, during which single test calls (probes) check whether the vendor has
+    /// recovered.
     #[n(1)]
     pause: Option<PacedRestriction<ProbedPause>>,
     #[n(2)]
     rate: Option<PacedRestriction<ReducedRate>>,
-    /// Until this time, a stated wait delays only the call that received it, unless the vendor says which calls it concerns.
+    /// Until this time, a stated wait delays only the call that received it, unless the vendor says which
+    /// calls it concerns.
     #[n(3)]
     own_waits_until: ClusterTime,
 }
@@ -72,7 +76,8 @@ impl PacedRestriction<ProbedPause> {
     /// How long until a call may be sent as the next probe.
     fn wait_for_probe(&self, is_retry: bool, now: ClusterTime) -> Nanos {
         if is_retry {
-            // A retry waits one extra `probe_gap`, because a call that has not failed yet is the better probe.
+            // A retry waits one extra `probe_gap`, because a call that has not failed yet is the better
+            // probe.
             self.wait_for(self.next_at + self.settings.probe_gap, now)
         } else if self.settings.is_broken {
             // The endpoint fails while others work. Waiting would not fix it, so only retries are delayed.
@@ -91,14 +96,16 @@ impl RestrictedScope {
         }
     }
 
-    /// Applies one of the controller's restrictions until `until`. It replaces any earlier restriction of its kind.
+    /// Applies one of the controller's restrictions until `until`. It replaces any earlier restriction of its
+    /// kind.
     pub fn restrict(&mut self, restriction: &Restriction, until: ClusterTime, now: ClusterTime) {
         match restriction {
             Restriction::Pause(settings) => {
                 self.pause = Some(PacedRestriction { settings: *settings, next_at: settings.probe_at, until })
             }
             Restriction::Rate(settings) => {
-                // The gap after the last grant stays, or each change of the rate would let a call through early.
+                // The gap after the last grant stays, or each change of the rate would let a call through
+                // early.
                 let in_force = self.rate.filter(|earlier| now < earlier.until);
                 let next_at = in_force.map_or(ClusterTime::default(), |earlier| earlier.next_at);
                 self.rate = Some(PacedRestriction { settings: *settings, next_at, until });
@@ -107,7 +114,8 @@ impl RestrictedScope {
                 self.own_waits_until = until;
                 self.wait = None;
             }
-            // Reduced slots are stored with their concurrency limit instead (`restricted_slots.rs`), and a tolerance with its resource.
+            // Reduced slots are stored with their concurrency limit instead (`restricted_slots.rs`), and a
+            // tolerance with its resource.
             Restriction::Slots(_) | Restriction::Tolerance(_) => {}
         }
     }
@@ -162,7 +170,8 @@ impl RestrictedScope {
         if let Some(rate) = &mut self.rate {
             let gap = time_for(cost, rate.settings.rate);
             let catch_up = if gap < FAST_GAP { CATCH_UP_MAX_WHEN_FAST } else { CATCH_UP_MAX };
-            // Measure the gap from when this grant was due, so that slightly late grants do not lower the rate.
+            // Measure the gap from when this grant was due, so that slightly late grants do not lower the
+            // rate.
             let gap_starts_at = rate.next_at.max(now - catch_up);
             rate.next_at = gap_starts_at + gap;
         }
@@ -201,7 +210,8 @@ impl RestrictedScope {
         gate
     }
 
-    /// The stated wait or the wait for the next probe, whichever ends later. `None` if neither holds calls now.
+    /// The stated wait or the wait for the next probe, whichever ends later. `None` if neither holds calls
+    /// now.
     pub fn pause(&self, is_retry: bool, now: ClusterTime) -> Option<Pause> {
         let stated_left = self.wait.as_ref().map_or(Nanos::ZERO, |wait| wait.until.since(now));
         if let Some(pause) = &self.pause {

@@ -1,7 +1,8 @@
 //! Temporary reductions of a concurrency limit's slots: the number of calls that may be in flight at once.
 //!
-//! If the vendor throttles calls although the limit allows them, the controller on the Raft leader may lower the usable slots for
-//! a while. A limit can have a counter for each key, consumer or subject (`scope_value`), and each is reduced separately.
+//! If the vendor throttles calls although the limit allows them, the controller on the Raft leader may lower
+//! the usable slots for a while. A limit can have a counter for each key, consumer or subject
+//! (`scope_value`), and each is reduced separately.
 
 use minicbor::{Decode, Encode};
 
@@ -49,7 +50,8 @@ impl RestrictedSlots {
         self.0.iter().map(|(_, counter)| counter).filter(move |counter| now < counter.until)
     }
 
-    /// The throttled calls that caused this counter's reduction, for display. `None` if all its slots are usable.
+    /// The throttled calls that caused this counter's reduction, for display. `None` if all its slots are
+    /// usable.
     pub(crate) fn refusals(&self, scope_value: &Label, now: ClusterTime) -> Option<Refusals> {
         let reduced = &self.get(scope_value, now)?.reduced;
         (reduced.slots < reduced.full).then(|| reduced.observed.as_refusals(now))

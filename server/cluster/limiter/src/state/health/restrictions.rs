@@ -1,8 +1,10 @@
-//! The table of a resource's paused or slowed calls. The limiter checks it with `gate` before it grants a permit.
+//! The table of a resource's paused or slowed calls. The limiter checks it with `gate` before it grants a
+//! permit.
 //!
-//! Each entry covers a *group* of calls (a `CallScope`), such as all searches with the API key `blue`. A group's *shape* says
-//! which labels it names, here the operation and the key. A group is held back by waits that the vendor has stated, as in
-//! `Retry-After`, and by restrictions that the controller on the Raft leader has inferred from failed calls.
+//! Each entry covers a *group* of calls (a `CallScope`), such as all searches with the API key `blue`. A
+//! group's *shape* says which labels it names, here the operation and the key. A group is held back by waits
+//! that the vendor has stated, as in `Retry-After`, and by restrictions that the controller on the Raft
+//! leader has inferred from failed calls.
 
 use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
@@ -26,11 +28,12 @@ pub(crate) struct Restrictions {
     /// The waits and restrictions of each group. The methods name a key `calls`, and its value `group`.
     #[n(0)]
     by_group: CowMap<CallScope, RestrictedScope>,
-    /// The combinations of labels that the stored groups use. A lookup tries only these. The set is cleared when the table
-    /// becomes empty.
+    /// The combinations of labels that the stored groups use. A lookup tries only these. The set is cleared
+    /// when the table becomes empty.
     #[n(1)]
     shapes: CallShapes,
-    /// How often an operator has resumed the resource or a key. A restriction that was proposed before a resume is ignored.
+    /// How often an operator has resumed the resource or a key. A restriction that was proposed before a
+    /// resume is ignored.
     #[n(2)]
     resumes: u64,
 }
@@ -42,8 +45,8 @@ pub(crate) struct ScopedCall {
 }
 
 impl ScopedCall {
-    /// The groups with one of the `shapes` that contain the call. A group that names an operation matches by the call's operation
-    /// and by its endpoint.
+    /// The groups with one of the `shapes` that contain the call. A group that names an operation matches by
+    /// the call's operation and by its endpoint.
     pub(crate) fn groups(&self, shapes: CallShapes) -> SmallVec<[CallScope; 2]> {
         let mut groups = SmallVec::new();
         for shape in shapes.iter() {
@@ -92,8 +95,8 @@ impl Restrictions {
         self.update_group(calls, now, |group| group.impose_wait(wait))
     }
 
-    /// Sets one of the controller's restrictions, or ends it if `until` has passed. If the table is full, the restriction is
-    /// dropped. That is acceptable, because the vendor has not asked for it.
+    /// Sets one of the controller's restrictions, or ends it if `until` has passed. If the table is full, the
+    /// restriction is dropped. That is acceptable, because the vendor has not asked for it.
     pub(crate) fn restrict(
         &mut self,
         calls: &CallScope,
@@ -113,7 +116,8 @@ impl Restrictions {
         gate
     }
 
-    /// The groups that contain the call, and whose calls compete for permits: at the controller's reduced rate, or in the ramp after a stated wait.
+    /// The groups that contain the call, and whose calls compete for permits: at the controller's reduced
+    /// rate, or in the ramp after a stated wait.
     pub(crate) fn paced(&self, call: &ScopedCall, now: ClusterTime) -> impl Iterator<Item = CallScope> {
         self.stored_groups_of(call).filter(move |(_, group)| group.is_paced(now)).map(|(calls, _)| calls)
     }
@@ -123,17 +127,20 @@ impl Restrictions {
         self.stored_groups_of(call).filter_map(move |(_, group)| group.probed_pause(now))
     }
 
-    /// Whether the controller has reduced the rate of a group that contains the call. Unlike `paced`, this ignores ramps.
+    /// Whether the controller has reduced the rate of a group that contains the call. Unlike `paced`, this
+    /// ignores ramps.
     pub(crate) fn has_reduced_rate(&self, call: &ScopedCall, now: ClusterTime) -> bool {
         self.stored_groups_of(call).any(|(_, group)| group.has_reduced_rate(now))
     }
 
-    /// Whether a wait that the vendor states should delay only the call that received it, and not this whole group.
+    /// Whether a wait that the vendor states should delay only the call that received it, and not this whole
+    /// group.
     pub(crate) fn has_own_waits(&self, calls: &CallScope, now: ClusterTime) -> bool {
         self.by_group.get(calls).is_some_and(|group| group.has_own_waits(now))
     }
 
-    /// Counts a grant in each group that contains the call. Also removes such a group if nothing restricts it any more.
+    /// Counts a grant in each group that contains the call. Also removes such a group if nothing restricts it
+    /// any more.
     pub(crate) fn record_grant(&mut self, call: &ScopedCall, cost: u64, now: ClusterTime) {
         self.update_groups_of(call, now, |group| group.record_grant(cost, now));
     }
@@ -224,7 +231,8 @@ impl Restrictions {
         }
     }
 
-    /// Changes a group, and stores it only if a wait or restriction remains. Returns `false` if the table has no room for it.
+    /// Changes a group, and stores it only if a wait or restriction remains. Returns `false` if the table has
+    /// no room for it.
     fn update_group(
         &mut self,
         calls: &CallScope,

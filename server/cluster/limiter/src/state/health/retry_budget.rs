@@ -1,8 +1,8 @@
-//! Limits the retries of failed calls to a share of the recent calls, as the retry budgets of Finagle and Envoy do. Without it,
-//! callers send a failing vendor several times their usual load.
+//! Limits the retries of failed calls to a share of the recent calls, as the retry budgets of Finagle and
+//! Envoy do. Without it, callers send a failing vendor several times their usual load.
 //!
-//! The budget is renewed every ten seconds (an *interval*). Retries of throttled calls need no budget, because throttling already
-//! lowers the rate of grants.
+//! The budget is renewed every ten seconds (an *interval*). Retries of throttled calls need no budget,
+//! because throttling already lowers the rate of grants.
 
 use minicbor::{Decode, Encode};
 
@@ -12,7 +12,8 @@ use crate::model::{ClusterTime, Retries};
 /// The retries that an interval allows however few calls it has.
 const FLOOR: u64 = 10;
 
-/// In addition to `FLOOR`, one retry is allowed for this many recent calls. So 100 calls allow 10 + 20 retries.
+/// In addition to `FLOOR`, one retry is allowed for this many recent calls. So 100 calls allow 10 + 20
+/// retries.
 const CALLS_PER_RETRY: u64 = 5;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]

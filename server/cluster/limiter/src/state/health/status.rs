@@ -1,7 +1,8 @@
 //! Describes a resource's pauses, circuits and restrictions for status output.
 //!
-//! It merges three sources: `availability` (pauses and key states), `conditions` (circuit breakers and reduced rates), and
-//! `restrictions` (paused or slowed groups of calls, such as those that the controller on the Raft leader sets after failures). The empty key stands for the whole resource.
+//! It merges three sources: `availability` (pauses and key states), `conditions` (circuit breakers and
+//! reduced rates), and `restrictions` (paused or slowed groups of calls, such as those that the controller on
+//! the Raft leader sets after failures). The empty key stands for the whole resource.
 
 use crate::{
     model::{ClusterTime, KeyStatus, Label, RefusedCalls, StoredResource, VendorCondition, VendorStatus},
@@ -9,7 +10,8 @@ use crate::{
 };
 
 impl ResourceState {
-    /// The resource as the API shows it: its definition as written, with its current pauses and the vendor's health.
+    /// The resource as the API shows it: its definition as written, with its current pauses and the vendor's
+    /// health.
     pub(crate) fn stored(&self, now: ClusterTime) -> StoredResource {
         let mut stored = self.availability.describe(self.written_definition().clone(), self.generation, now);
         self.add_restricted_pauses(&mut stored, now);

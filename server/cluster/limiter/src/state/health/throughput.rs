@@ -1,7 +1,7 @@
 //! Measures the recent rate of grants, in millionths of a cost unit per second.
 //!
-//! It sizes the retry budget, which is the number of failed calls that may be repeated. It is also the rate to return to after a
-//! slowdown, if the resource has no rate limit.
+//! It sizes the retry budget, which is the number of failed calls that may be repeated. It is also the rate
+//! to return to after a slowdown, if the resource has no rate limit.
 
 use minicbor::{Decode, Encode};
 
@@ -31,8 +31,8 @@ impl Throughput {
     pub(crate) fn count(&mut self, cost: u64, version: LogVersion, now: ClusterTime) {
         *self = self.advanced_to(now);
         let was_idle = self.granted == 0 && self.granted_previously == 0;
-        // Record when traffic starts, for `rate_since_traffic_began`. Log version 1 did not, and its entries must replay
-        // unchanged.
+        // Record when traffic starts, for `rate_since_traffic_began`. Log version 1 did not, and its entries
+        // must replay unchanged.
         if version >= LogVersion::RATE_MEASURED_SINCE_TRAFFIC_START && was_idle {
             self.began = Some(now);
         }
@@ -62,8 +62,9 @@ impl Throughput {
         current.granted.max(current.granted_previously)
     }
 
-    /// The recent rate of grants. Unlike `rate`, this does not underestimate traffic that began within the last two intervals: it
-    /// divides by the time since the traffic began, or by one second if that is longer.
+    /// The recent rate of grants. Unlike `rate`, this does not underestimate traffic that began within the
+    /// last two intervals: it divides by the time since the traffic began, or by one second if that is
+    /// longer.
     pub(crate) fn rate_since_traffic_began(self, now: ClusterTime) -> u64 {
         let current = self.advanced_to(now);
         let interval_rate = self.rate(now);

@@ -1,20 +1,24 @@
-//! The reaction to refusals under log version 4, which nodes need to replay its entries. `pacer` has replaced it.
+//! The reaction to refusals under log version 4, which nodes need to replay its entries. `pacer` has replaced
+//! it.
 //!
-//! A single refusal is treated as noise. Several close together (a *cluster*, see `load.rs`) start these steps:
+//! A single refusal is treated as noise. Several close together (a *cluster*, see `load.rs`) start these
+//! steps:
 //!
-//! 1. **Pause** for as long as the vendor asks, or else for a second. If the vendor also refuses the first call after the pause,
-//!    its window is still full, and the pause doubles.
-//! 2. **Stay level** at a constant rate, the *level*, a little below the rate that the vendor accepted. If refusals continue, the
-//!    level is lowered. If a few refusals persist at ever lower levels, they do not depend on the rate, and this step ends.
-//! 3. **Rise** quickly to the full rate. If the vendor accepts that rate, pacing ends. If it refuses a call during the rise, it
-//!    has confirmed its limit, and the next level lasts longer.
+//! 1. **Pause** for as long as the vendor asks, or else for a second. If the vendor also refuses the first
+//!    call after the pause, its window is still full, and the pause doubles.
+//! 2. **Stay level** at a constant rate, the *level*, a little below the rate that the vendor accepted. If
+//!    refusals continue, the level is lowered. If a few refusals persist at ever lower levels, they do not
+//!    depend on the rate, and this step ends.
+//! 3. **Rise** quickly to the full rate. If the vendor accepts that rate, pacing ends. If it refuses a call
+//!    during the rise, it has confirmed its limit, and the next level lasts longer.
 //!
-//! A vendor with a token bucket accepts a burst above its rate, so the accepted rate overstates its limit, and the level has to
-//! be lowered. The next levels are then *cautious*: their rise takes longer, and each starts only a little above the previous
-//! level.
+//! A vendor with a token bucket accepts a burst above its rate, so the accepted rate overstates its limit,
+//! and the level has to be lowered. The next levels are then *cautious*: their rise takes longer, and each
+//! starts only a little above the previous level.
 //!
-//! A slow rise would reach the vendor's limit with so few refusals that they look like noise. BBR alternates between cruising and
-//! probing for a similar reason (Cardwell et al., 2016, "BBR: Congestion-based congestion control").
+//! A slow rise would reach the vendor's limit with so few refusals that they look like noise. BBR alternates
+//! between cruising and probing for a similar reason (Cardwell et al., 2016, "BBR: Congestion-based
+//! congestion control").
 
 use std::ops::RangeInclusive;
 
@@ -35,46 +39,51 @@ use crate::{
 pub(in crate::state) const PAUSE_MIN: Nanos = Nanos::from_secs(1);
 const PAUSE_MAX: Nanos = Nanos::from_secs(20);
 
-/// The reduced rate after a pause, in percent of the rate that the vendor accepted. The margin allows for jitter and estimation
-/// error.
+/// The reduced rate after a pause, in percent of the rate that the vendor accepted. The margin allows for
+/// jitter and estimation error.
 const LEVEL_PERCENT: u32 = 95;
 
-/// Determines how long the first slowdown lasts: until it has lost as many calls as the full rate allows in this time. For
-/// example, half the full rate lasts 20 s. This bounds the damage if random refusals are mistaken for a rate limit.
+/// Determines how long the first slowdown lasts: until it has lost as many calls as the full rate allows in
+/// this time. For example, half the full rate lasts 20 s. This bounds the damage if random refusals are
+/// mistaken for a rate limit.
 const LEVEL_COST: Nanos = Nanos::from_secs(10);
 
-/// If the vendor refuses calls again when the rate rises back, the next slowdown lasts longer than the previous one by this
-/// factor.
+/// If the vendor refuses calls again when the rate rises back, the next slowdown lasts longer than the
+/// previous one by this factor.
 const LEVEL_GROWTH: u64 = 4;
 
-/// The minimum duration of the rise to the full rate. The rise also lasts at least one measurement window ([`Rates::window`]), so
-/// that a lower vendor limit causes refusals before the slowdown ends.
+/// The minimum duration of the rise to the full rate. The rise also lasts at least one measurement window
+/// ([`Rates::window`]), so that a lower vendor limit causes refusals before the slowdown ends.
 const RISE_MIN: Nanos = Nanos::from_secs(10);
 
-/// Limits how fast the reduced rate may grow after the vendor has kept refusing calls at a reduced rate. The next backoff may use
-/// a rate at most 2 % higher than the last, the second 10 %, and the third 50 %. Later backoffs have no such cap.
+/// Limits how fast the reduced rate may grow after the vendor has kept refusing calls at a reduced rate. The
+/// next backoff may use a rate at most 2 % higher than the last, the second 10 %, and the third 50 %. Later
+/// backoffs have no such cap.
 const CAUTIOUS_STEPS_PERCENT: [u64; 3] = [2, 10, 50];
 
-/// If the vendor has kept refusing calls at a reduced rate, the later rise to the full rate is slower by this factor. The vendor
-/// may have a token bucket, which hides an excessive rate until it is empty. The slower rise gives it time to empty.
+/// If the vendor has kept refusing calls at a reduced rate, the later rise to the full rate is slower by this
+/// factor. The vendor may have a token bucket, which hides an excessive rate until it is empty. The slower
+/// rise gives it time to empty.
 const CAUTIOUS_RISE_FACTOR: u64 = 4;
 
 /// The minimum number of refusals that counts as a pattern rather than as isolated incidents.
 const SEVERAL: u64 = 3;
 
-/// If the vendor refuses between one call in 8 and one in 200 although the rate is already reduced, the refusals count as
-/// occasional ("thin"). Several such refusals show that the rate is still slightly too high.
+/// If the vendor refuses between one call in 8 and one in 200 although the rate is already reduced, the
+/// refusals count as occasional ("thin"). Several such refusals show that the rate is still slightly too
+/// high.
 const CALLS_PER_THIN_REFUSAL: RangeInclusive<u64> = 8..=200;
 
-/// If the vendor refuses more than one call in 8 although the rate is already reduced, wait for this many refusals before
-/// lowering it again. Fewer refusals would be too small a sample to estimate the new rate.
+/// If the vendor refuses more than one call in 8 although the rate is already reduced, wait for this many
+/// refusals before lowering it again. Fewer refusals would be too small a sample to estimate the new rate.
 const DENSE_REFUSALS: u64 = 6;
 
-/// If the vendor still refuses an occasional call at this many ever lower rates, the refusals are treated as random and the
-/// slowdown ends. A real rate limit would have stopped refusing calls by then.
+/// If the vendor still refuses an occasional call at this many ever lower rates, the refusals are treated as
+/// random and the slowdown ends. A real rate limit would have stopped refusing calls by then.
 const THIN_LEVELS_MAX: u32 = 3;
 
-/// The state of the latest backoff: a pause, then a constant reduced rate (the level), then a rise to the full rate.
+/// The state of the latest backoff: a pause, then a constant reduced rate (the level), then a rise to the
+/// full rate.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::state) struct Backoff {
     #[n(0)]
@@ -92,22 +101,22 @@ pub(in crate::state) struct Backoff {
     level: u64,
     #[n(5)]
     cause: Cause,
-    /// How many times the vendor has refused calls again at about the rate `level`. Each time, the reduced rate is kept for
-    /// longer.
+    /// How many times the vendor has refused calls again at about the rate `level`. Each time, the reduced
+    /// rate is kept for longer.
     #[n(6)]
     confirmations: u32,
     /// When the rate starts to rise from `level`.
     #[n(7)]
     level_ends: ClusterTime,
-    /// The start of the period over which to measure the rate that the vendor accepted. `None` means the default period, the last
-    /// [`Rates::window`]. Set only if the refusals began earlier than that.
+    /// The start of the period over which to measure the rate that the vendor accepted. `None` means the
+    /// default period, the last [`Rates::window`]. Set only if the refusals began earlier than that.
     #[n(8)]
     measured_since: Option<ClusterTime>,
     /// The refusals since the rate was reduced to `level`.
     #[n(9)]
     refusals: Option<Refusals>,
-    /// How many times in a row the rate was lowered and the vendor still refused an occasional call. [`CALLS_PER_THIN_REFUSAL`]
-    /// defines "occasional".
+    /// How many times in a row the rate was lowered and the vendor still refused an occasional call.
+    /// [`CALLS_PER_THIN_REFUSAL`] defines "occasional".
     #[n(10)]
     thin_levels: u32,
     #[n(11)]
@@ -116,7 +125,8 @@ pub(in crate::state) struct Backoff {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Caution {
-    /// The number of backoffs since the vendor last kept refusing calls at a reduced rate. It indexes [`CAUTIOUS_STEPS_PERCENT`].
+    /// The number of backoffs since the vendor last kept refusing calls at a reduced rate. It indexes
+    /// [`CAUTIOUS_STEPS_PERCENT`].
     #[n(0)]
     levels: usize,
     /// The upper bound on the reduced rate of this backoff.
@@ -142,8 +152,8 @@ enum Cause {
     /// A cluster of vendor refusals while the rate was not reduced.
     #[n(0)]
     Cluster,
-    /// The vendor kept refusing calls at the reduced rate, so the rate is lowered again. The rate still starts to rise at the
-    /// original time, `ends`, so that random refusals cannot keep it low forever.
+    /// The vendor kept refusing calls at the reduced rate, so the rate is lowered again. The rate still
+    /// starts to rise at the original time, `ends`, so that random refusals cannot keep it low forever.
     #[n(1)]
     LevelTooHigh {
         #[n(0)]
@@ -158,8 +168,8 @@ enum Cause {
 }
 
 impl Backoff {
-    /// Counts a grant, and remembers the first permit after the pause as the probe, whose call shows whether the vendor still
-    /// refuses calls.
+    /// Counts a grant, and remembers the first permit after the pause as the probe, whose call shows whether
+    /// the vendor still refuses calls.
     pub fn record_grant(&mut self, permit: PermitId, now: ClusterTime) {
         if self.paused_until <= now {
             self.probe.get_or_insert(permit);
@@ -167,8 +177,8 @@ impl Backoff {
         self.refusals.iter_mut().for_each(|refusals| refusals.calls += 1);
     }
 
-    /// Counts a refusal that occurred although the rate is already reduced. The count restarts if the vendor has been refusing
-    /// fewer than about one call in 200.
+    /// Counts a refusal that occurred although the rate is already reduced. The count restarts if the vendor
+    /// has been refusing fewer than about one call in 200.
     fn note_refusal(&mut self, now: ClusterTime) -> Refusals {
         self.refusals.take_if(|refusals| refusals.calls / refusals.count > *CALLS_PER_THIN_REFUSAL.end());
         let refusals = self.refusals.get_or_insert(Refusals { since: now, count: 0, calls: 0 });
@@ -176,8 +186,8 @@ impl Backoff {
         *refusals
     }
 
-    /// Returns an upper bound for the reduced rate of the next backoff, or `None` if there is no bound. A bound applies for a few
-    /// backoffs after the vendor has kept refusing calls at a reduced rate.
+    /// Returns an upper bound for the reduced rate of the next backoff, or `None` if there is no bound. A
+    /// bound applies for a few backoffs after the vendor has kept refusing calls at a reduced rate.
     fn next_caution(&self, cause: Cause) -> Option<Caution> {
         if let Cause::LevelTooHigh { .. } = cause {
             return Some(Caution { levels: 0, ceiling: share(self.level, LEVEL_PERCENT) });
@@ -196,9 +206,11 @@ impl Backoff {
 // The condition's `load` counts recent calls and refusals, and its `pace` enforces
 // the level and the rise. The setting `pace_recovery` caps the duration of each.
 impl Condition {
-    /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces it.
+    /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces
+    /// it.
     ///
-    /// `last_granted` is the newest permit. It is saved in `lowered_after`, to recognise the calls that were already in flight.
+    /// `last_granted` is the newest permit. It is saved in `lowered_after`, to recognise the calls that were
+    /// already in flight.
     pub fn back_off_as_in_version_4(
         &mut self,
         rates: Rates,
@@ -221,8 +233,8 @@ impl Condition {
             None => self.backoff.as_ref().is_some_and(|backoff| now < backoff.paused_until),
         };
         if was_in_flight {
-            // This call was already in flight when the rate was lowered, so its refusal must not lower the rate a second time. It
-            // only improves the estimate of the rate that the vendor accepted before.
+            // This call was already in flight when the rate was lowered, so its refusal must not lower the
+            // rate a second time. It only improves the estimate of the rate that the vendor accepted before.
             if self.backoff.as_ref().is_some_and(|backoff| backoff.probe.is_none()) {
                 self.set_pace(rates, now);
             }
@@ -232,8 +244,8 @@ impl Condition {
             |backoff: &&mut Box<Backoff>| refusal.permit.is_some() && backoff.probe == refusal.permit;
         match self.backoff.as_mut().filter(is_probe) {
             Some(backoff) => backoff.pause = Nanos(backoff.pause.0 * 2).min(PAUSE_MAX),
-            // One call that is refused again and again must not slow down all others. So ignore a refused retry, unless the
-            // vendor has recently refused several different calls.
+            // One call that is refused again and again must not slow down all others. So ignore a refused
+            // retry, unless the vendor has recently refused several different calls.
             None if refusal.is_retry && self.load.refusals(rates.window, now) < SEVERAL => return None,
             None => self.backoff = Some(Box::new(self.new_backoff(rates, refusal, now)?)),
         }
@@ -275,7 +287,8 @@ impl Condition {
                 .map_or(0, |last| last.thin_levels),
             caution: self.backoff.as_ref().and_then(|last| last.next_caution(cause)),
         };
-        // The vendor confirms its limit if the last level ran to its end, and the new level is at most a quarter higher.
+        // The vendor confirms its limit if the last level ran to its end, and the new level is at most a
+        // quarter higher.
         backoff.confirmations = match &self.backoff {
             Some(last) if now < last.level_ends => last.confirmations,
             Some(last)
@@ -288,8 +301,8 @@ impl Condition {
         Some(backoff)
     }
 
-    /// Decides whether the refusal that was just counted starts a backoff. If so, returns the cause, and the time from which to
-    /// measure the rate that the vendor accepted.
+    /// Decides whether the refusal that was just counted starts a backoff. If so, returns the cause, and the
+    /// time from which to measure the rate that the vendor accepted.
     fn weigh_refusal(&mut self, rates: Rates, now: ClusterTime) -> Option<(Cause, ClusterTime)> {
         let (cluster, is_noise_free) = (self.load.cluster_since(now), !self.load.is_noisy(now));
         let pace = self.pace.as_mut().filter(|pace| !pace.is_over(now));
@@ -323,12 +336,12 @@ impl Condition {
         None
     }
 
-    /// Recomputes the reduced rate of grants and its duration, from the backoff and the latest estimate of the rate that the
-    /// vendor accepted.
+    /// Recomputes the reduced rate of grants and its duration, from the backoff and the latest estimate of
+    /// the rate that the vendor accepted.
     fn set_pace(&mut self, rates: Rates, now: ClusterTime) {
         let Some(mut backoff) = self.backoff.take() else { return };
-        // Recompute the reduced rate only early in the backoff. The estimate needs the calls from before the pause, and
-        // `self.load` may drop those once `rates.window` has passed.
+        // Recompute the reduced rate only early in the backoff. The estimate needs the calls from before the
+        // pause, and `self.load` may drop those once `rates.window` has passed.
         if now.since(backoff.began) <= rates.window {
             backoff.level = self.compute_level(&backoff, rates, now);
         }
@@ -363,8 +376,9 @@ impl Condition {
         let level = match backoff.cause {
             Cause::Cluster if crate::seeded_bug!("cluster-halves-the-pace") => level / 2,
             Cause::Cluster | Cause::LevelTooHigh { .. } => level,
-            // A vendor with a token bucket briefly accepts more than its sustained rate, so the rate measured during the rise may
-            // be too high. Use the midpoint between that rate and the previous reduced rate.
+            // A vendor with a token bucket briefly accepts more than its sustained rate, so the rate measured
+            // during the rise may be too high. Use the midpoint between that rate and the previous reduced
+            // rate.
             Cause::Rise { from } => from.midpoint(level).max(from),
         };
         backoff.caution.map_or(level, |caution| level.min(caution.ceiling)).max(least)

@@ -1,18 +1,21 @@
-//! Tells one broken *action* (operation or endpoint) from an outage. Only the replay of log version 5 uses this.
+//! Tells one broken *action* (operation or endpoint) from an outage. Only the replay of log version 5 uses
+//! this.
 //!
-//! Both begin with failures in a row. But if `/contacts` succeeded last and only `/search` has failed since, the vendor is
-//! probably up, and its circuit opens later. Once `/contacts` fails too, that evidence is dropped.
+//! Both begin with failures in a row. But if `/contacts` succeeded last and only `/search` has failed since,
+//! the vendor is probably up, and its circuit opens later. Once `/contacts` fails too, that evidence is
+//! dropped.
 
 use minicbor::{Decode, Encode};
 
 use crate::model::{CallOutcome, Label};
 use crate::state::SmallMap;
 
-/// A circuit needs this many times as many failures in a row if they are all of one operation or endpoint, and the vendor has last
-/// served another. In an outage, a call to that other one fails long before.
+/// A circuit needs this many times as many failures in a row if they are all of one operation or endpoint,
+/// and the vendor has last served another. In an outage, a call to that other one fails long before.
 pub(in crate::state) const PATIENCE: u32 = 3;
 
-/// An operation or endpoint is broken after this many failures without a success, of at least this many different calls.
+/// An operation or endpoint is broken after this many failures without a success, of at least this many
+/// different calls.
 const BROKEN_FAILURES: u32 = 10;
 const BROKEN_FIRST_TRIES: u32 = 3;
 
@@ -24,11 +27,12 @@ pub(in crate::state) struct FailingActions {
     /// The operation or endpoint of the last success. Empty once that one has failed too.
     #[n(0)]
     last_served: Label,
-    /// The action of all failures since that success, or an empty label before the first failure. `None` if several actions
-    /// have failed, or if `last_served` is empty.
+    /// The action of all failures since that success, or an empty label before the first failure. `None` if
+    /// several actions have failed, or if `last_served` is empty.
     #[n(1)]
     failing: Option<Label>,
-    /// For each operation or endpoint: its failures since its last success, and how many of them were first tries.
+    /// For each operation or endpoint: its failures since its last success, and how many of them were first
+    /// tries.
     #[n(2)]
     streaks: SmallMap<Label, (u32, u32)>,
 }
@@ -44,7 +48,8 @@ impl FailingActions {
             // The outcome is neither a success nor a failure.
             None => {}
             Some(true) => {
-                // Nothing has failed since this success. A success without an action is no evidence, so `failing` is `None`.
+                // Nothing has failed since this success. A success without an action is no evidence, so
+                // `failing` is `None`.
                 (self.last_served, self.failing) =
                     (action.clone(), Some(Label::default()).filter(|_| !action.is_empty()));
                 self.streaks.retain(|other| other != action);
@@ -54,7 +59,8 @@ impl FailingActions {
                 *self = FailingActions::default()
             }
             Some(false) => {
-                // `failing` names this action if no other has failed since the success, and is otherwise `None`.
+                // `failing` names this action if no other has failed since the success, and is otherwise
+                // `None`.
                 self.failing = self
                     .failing
                     .take()
@@ -70,7 +76,8 @@ impl FailingActions {
         }
     }
 
-    /// Whether all failures since the last success are of this operation or endpoint, and that success was of another.
+    /// Whether all failures since the last success are of this operation or endpoint, and that success was of
+    /// another.
     pub fn fails_alone(&self, action: &Label) -> bool {
         !action.is_empty() && self.failing.as_ref() == Some(action)
     }

@@ -1,11 +1,13 @@
-//! Tracks the recent calls of a key or a group of calls, and which of them the vendor refused. This shows whether the refusals
-//! are more than noise, and what rate the vendor accepted. Only the replay of log versions 4 and 5 uses this.
+//! Tracks the recent calls of a key or a group of calls, and which of them the vendor refused. This shows
+//! whether the refusals are more than noise, and what rate the vendor accepted. Only the replay of log
+//! versions 4 and 5 uses this.
 //!
-//! A call is counted at the time of its grant, and counts as accepted unless it is reported as refused. So callers need not
-//! report successes, and it does not matter that refusals come back sooner than successes.
+//! A call is counted at the time of its grant, and counts as accepted unless it is reported as refused. So
+//! callers need not report successes, and it does not matter that refusals come back sooner than successes.
 //!
-//! *Noise* means refusals that happen at any rate. A *cluster* here is a period with clearly more refusals than noise explains.
-//! Rates are measured over a `window` of time, and calls are counted in short intervals of that window.
+//! *Noise* means refusals that happen at any rate. A *cluster* here is a period with clearly more refusals
+//! than noise explains. Rates are measured over a `window` of time, and calls are counted in short intervals
+//! of that window.
 
 use minicbor::{Decode, Encode};
 
@@ -26,19 +28,21 @@ const WINDOWS_KEPT: u64 = 3;
 const CLUSTER_LASTS_MAX: Nanos = Nanos::from_secs(300);
 
 /// The vendor may refuse one call per this many accepted calls before that counts as a sign of a rate limit.
-/// `ACCEPTED_PER_REFUSAL_IF_NOISY` applies instead if the vendor is known to refuse some calls however slowly they are sent.
+/// `ACCEPTED_PER_REFUSAL_IF_NOISY` applies instead if the vendor is known to refuse some calls however slowly
+/// they are sent.
 const ACCEPTED_PER_REFUSAL: u128 = 20;
 const ACCEPTED_PER_REFUSAL_IF_NOISY: u128 = 6;
 
-/// Refusals count as a cluster, which lowers the rate, when they exceed the number tolerated as random by this many. If the vendor
-/// refuses 1 % of calls at random, about one call in 500,000 causes a false alarm.
+/// Refusals count as a cluster, which lowers the rate, when they exceed the number tolerated as random by
+/// this many. If the vendor refuses 1 % of calls at random, about one call in 500,000 causes a false alarm.
 const CLUSTER_MIN: u128 = 4;
 
-/// If the vendor turns out to refuse some calls however slowly we send them, then for this long it takes more refusals than usual
-/// to lower the rate of grants.
+/// If the vendor turns out to refuse some calls however slowly we send them, then for this long it takes more
+/// refusals than usual to lower the rate of grants.
 pub(in crate::state) const NOISY_FOR: Nanos = Nanos::from_secs(600);
 
-/// When the start of a [`Burst`] is determined, the first twentieth of the accepted cost is skipped as stray calls.
+/// When the start of a [`Burst`] is determined, the first twentieth of the accepted cost is skipped as stray
+/// calls.
 const STRAY_ONE_IN: u64 = 20;
 
 /// Calls that the vendor accepted in a short part of the window.
@@ -96,7 +100,8 @@ impl RecentCalls {
         }
     }
 
-    /// Counts a refusal in the interval of its grant, or in the current interval if the time of the grant is unknown.
+    /// Counts a refusal in the interval of its grant, or in the current interval if the time of the grant is
+    /// unknown.
     pub fn record_refusal(
         &mut self,
         cost: u64,
@@ -111,8 +116,8 @@ impl RecentCalls {
         *interval = interval.plus(Interval { refusals: 1, refused_cost: cost.max(1), ..Interval::default() });
     }
 
-    /// Detects a cluster of refusals, and returns when it began. A cluster is a period up to now that has at least [`CLUSTER_MIN`]
-    /// more refusals than are tolerated as random noise.
+    /// Detects a cluster of refusals, and returns when it began. A cluster is a period up to now that has at
+    /// least [`CLUSTER_MIN`] more refusals than are tolerated as random noise.
     ///
     /// This is the CUSUM test (Page, 1954, "Continuous inspection schemes").
     pub fn cluster_since(&self, now: ClusterTime) -> Option<ClusterTime> {
@@ -138,7 +143,8 @@ impl RecentCalls {
         self.noisy_since.is_some_and(|since| now.since(since) < NOISY_FOR)
     }
 
-    /// Records that the vendor refuses some calls regardless of the rate. For a while, a backoff then needs more refusals.
+    /// Records that the vendor refuses some calls regardless of the rate. For a while, a backoff then needs
+    /// more refusals.
     pub fn mark_noisy(&mut self, now: ClusterTime) {
         self.noisy_since = Some(now);
     }
@@ -148,12 +154,13 @@ impl RecentCalls {
         self.intervals.iter_mut().for_each(|interval| (interval.refusals, interval.refused_cost) = (0, 0));
     }
 
-    /// Estimates the rate at which the vendor accepted calls before a pause that ends at `until`. `None` if it accepted nothing.
+    /// Estimates the rate at which the vendor accepted calls before a pause that ends at `until`. `None` if
+    /// it accepted nothing.
     ///
-    /// The estimate is accepted cost divided by the length of the vendor's rate-limit window, which is unknown. So this tries
-    /// each recent interval as the start of that window, with `until` as its end and `window` as its maximum length, and returns
-    /// the highest rate. An overestimate is safer: the vendor corrects it within seconds by refusing calls, whereas an
-    /// underestimate would go unnoticed.
+    /// The estimate is accepted cost divided by the length of the vendor's rate-limit window, which is
+    /// unknown. So this tries each recent interval as the start of that window, with `until` as its end and
+    /// `window` as its maximum length, and returns the highest rate. An overestimate is safer: the vendor
+    /// corrects it within seconds by refusing calls, whereas an underestimate would go unnoticed.
     pub fn accepted_rate(&self, window: Nanos, until: ClusterTime) -> Option<u64> {
         let end = self.intervals.iter().rev().find(|interval| interval.accepted > 0)?.start + self.width;
         let mut accepted = 0_u64;
@@ -165,7 +172,8 @@ impl RecentCalls {
         rates.max()
     }
 
-    /// The calls that the vendor accepted in the last `window`, if they came faster than `full_rate` on average.
+    /// The calls that the vendor accepted in the last `window`, if they came faster than `full_rate` on
+    /// average.
     pub fn burst(&self, full_rate: u64, window: Nanos, now: ClusterTime) -> Option<Burst> {
         let counted = || self.intervals.iter().filter(|interval| now.since(interval.start) < window);
         let accepted = counted().fold(0_u64, |sum, interval| sum.saturating_add(interval.accepted));
@@ -179,8 +187,8 @@ impl RecentCalls {
         (per_second(accepted, now.since(first.start)) > full_rate).then_some(Burst { mean, leaves_at })
     }
 
-    /// The mean rate that the vendor accepted since `since`, over the intervals that are still stored. `None` if it accepted
-    /// nothing.
+    /// The mean rate that the vendor accepted since `since`, over the intervals that are still stored. `None`
+    /// if it accepted nothing.
     pub fn mean_rate(&self, since: ClusterTime, now: ClusterTime) -> Option<u64> {
         let counted = self.intervals.iter().filter(|interval| interval.start >= since);
         let sum = counted.copied().reduce(Interval::plus).filter(|sum| sum.accepted > 0)?;
@@ -207,8 +215,9 @@ impl RecentCalls {
         &mut self.intervals[newest]
     }
 
-    /// Drops the call counts of old intervals. An old interval with unusually many refusals may be the start of a cluster that is
-    /// still going on, so it is kept. If the list is full, it is merged into the next interval instead.
+    /// Drops the call counts of old intervals. An old interval with unusually many refusals may be the start
+    /// of a cluster that is still going on, so it is kept. If the list is full, it is merged into the next
+    /// interval instead.
     fn drop_old(&mut self, window: Nanos, now: ClusterTime) {
         while let Some(oldest) = self.intervals.first().copied() {
             let (age, is_full) = (now.since(oldest.start), self.intervals.len() >= INTERVALS_MAX);
@@ -236,9 +245,9 @@ impl Interval {
         }
     }
 
-    /// Whether this interval has at least `margin` more refusals than are tolerated as random. One refusal per `noise` accepted
-    /// calls is tolerated. The number of accepted calls is not stored, so it is estimated from their total cost and the average
-    /// cost of a refused call.
+    /// Whether this interval has at least `margin` more refusals than are tolerated as random. One refusal
+    /// per `noise` accepted calls is tolerated. The number of accepted calls is not stored, so it is
+    /// estimated from their total cost and the average cost of a refused call.
     fn exceeds_noise(self, noise: u128, margin: u128) -> bool {
         // This is `refusals - accepted_calls / noise >= margin`, multiplied out to avoid division.
         let accepted_if_noise = u128::from(self.refused_cost) * noise;

@@ -1,8 +1,9 @@
-//! Tells a vendor that throttles with 503, as nginx does by default, from a vendor that is down. Only the replay of log version 5
-//! uses this.
+//! Tells a vendor that throttles with 503, as nginx does by default, from a vendor that is down. Only the
+//! replay of log version 5 uses this.
 //!
-//! A vendor that throttles still serves calls between its 503s. So a 503 counts as a *refusal*, like a 429, if a call that was
-//! granted after the first 503 has succeeded within the last ten seconds. Any other 503 stays a server error.
+//! A vendor that throttles still serves calls between its 503s. So a 503 counts as a *refusal*, like a 429,
+//! if a call that was granted after the first 503 has succeeded within the last ten seconds. Any other 503
+//! stays a server error.
 
 use minicbor::{Decode, Encode};
 
@@ -17,7 +18,8 @@ const REMEMBERED_FOR: Nanos = Nanos::from_secs(120);
 /// A run of 503s that name no time to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::state) struct LoadShedding {
-    /// The last permit that had been granted at the first 503. Calls up to it may have succeeded just before an outage.
+    /// The last permit that had been granted at the first 503. Calls up to it may have succeeded just before
+    /// an outage.
     #[n(0)]
     ignore_successes_up_to: PermitId,
     /// When the latest 503 was reported.
@@ -41,7 +43,8 @@ impl LoadShedding {
         run.served_at.is_some_and(|at| now.since(at) < SERVED_WITHIN)
     }
 
-    /// Records a success during a run. A call without a permit id is assumed to have been granted after the first 503.
+    /// Records a success during a run. A call without a permit id is assumed to have been granted after the
+    /// first 503.
     pub fn note_success(run: &mut Option<LoadShedding>, permit: Option<PermitId>, now: ClusterTime) {
         run.take_if(|run| now.since(run.last_failed_at) >= REMEMBERED_FOR);
         if let Some(run) =

@@ -1,8 +1,8 @@
-//! Vendor refusals that apply to only some calls of a key, such as those of one operation, consumer or subject. These calls
-//! pause, and then resume at their own reduced rate. All other calls continue.
+//! Vendor refusals that apply to only some calls of a key, such as those of one operation, consumer or
+//! subject. These calls pause, and then resume at their own reduced rate. All other calls continue.
 //!
-//! Such a group of calls is a *scope*, and its reduced rate is a *pace*. `last_granted` is the newest permit so far: it tells
-//! the calls that were granted before a slowdown or a resume from later calls.
+//! Such a group of calls is a *scope*, and its reduced rate is a *pace*. `last_granted` is the newest permit
+//! so far: it tells the calls that were granted before a slowdown or a resume from later calls.
 //!
 //! Only the replay of log versions before 6 uses this table. `health/restrictions.rs` has replaced it.
 
@@ -20,18 +20,21 @@ use crate::{
     },
 };
 
-/// The maximum number of refused scopes (groups of calls that are paused or slowed after a refusal) that a resource stores.
+/// The maximum number of refused scopes (groups of calls that are paused or slowed after a refusal) that a
+/// resource stores.
 const SCOPES_MAX: usize = 1_000;
 
-/// The maximum number of guessed groups of calls. If a vendor's refusal does not say which calls it limits, Tollgate guesses that
-/// it is the call's operation or endpoint. The bound keeps such guesses from displacing the groups that the vendor did name.
+/// The maximum number of guessed groups of calls. If a vendor's refusal does not say which calls it limits,
+/// Tollgate guesses that it is the call's operation or endpoint. The bound keeps such guesses from displacing
+/// the groups that the vendor did name.
 const INFERRED_MAX: usize = 64;
 
-/// If the vendor refuses two different operations or endpoints within this time without saying which calls it limits, its limit
-/// probably applies to the whole key.
+/// If the vendor refuses two different operations or endpoints within this time without saying which calls it
+/// limits, its limit probably applies to the whole key.
 const WIDENS_WITHIN: Nanos = Nanos::from_secs(10);
 
-/// The maximum number of refused groups of calls in status output. The groups with the longest waits are shown.
+/// The maximum number of refused groups of calls in status output. The groups with the longest waits are
+/// shown.
 const DESCRIBED_MAX: usize = 32;
 
 /// The bounds of the exponential backoff after a refusal without a retry time. Used only before
@@ -39,18 +42,18 @@ const DESCRIBED_MAX: usize = 32;
 const SHORTEST_WAIT: Nanos = Nanos::from_secs(1);
 const LONGEST_WAIT: Nanos = Nanos::from_secs(64);
 
-/// The pause and the reduced rate of each scope in which the vendor has refused calls. A scope is a group of some of a key's
-/// calls, such as those of one operation or subject.
+/// The pause and the reduced rate of each scope in which the vendor has refused calls. A scope is a group of
+/// some of a key's calls, such as those of one operation or subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct RefusedScopes {
     #[n(0)]
     by_scope: CowMap<CallScope, RefusedScope>,
-    /// Which combinations of fields the stored groups of calls use, such as "key and operation". A lookup tries only these
-    /// combinations. The set is cleared only when the table becomes empty.
+    /// Which combinations of fields the stored groups of calls use, such as "key and operation". A lookup
+    /// tries only these combinations. The set is cleared only when the table becomes empty.
     #[n(1)]
     shapes: CallShapes,
-    /// For each key, the last permit that was granted before an operator resumed the key. Refusals of permits up to that id are
-    /// ignored.
+    /// For each key, the last permit that was granted before an operator resumed the key. Refusals of permits
+    /// up to that id are ignored.
     #[n(2)]
     ignored_until: SmallMap<Label, u64>,
 }
@@ -99,16 +102,17 @@ impl RefusedScopes {
             .all(|(_, refused)| refused.until <= now && refused.condition.has_recovered(recovery, now))
     }
 
-    /// Which combinations of fields, such as "key and operation", identify the stored groups of calls. May include combinations
-    /// that are no longer in use.
+    /// Which combinations of fields, such as "key and operation", identify the stored groups of calls. May
+    /// include combinations that are no longer in use.
     pub(crate) fn shapes(&self) -> CallShapes {
         self.shapes
     }
 
-    /// Records that the vendor refused a call that belongs to the group `calls`, such as all calls of one operation. Returns
-    /// `false` if the refusal was not stored, because the table is full of paused groups.
+    /// Records that the vendor refused a call that belongs to the group `calls`, such as all calls of one
+    /// operation. Returns `false` if the refusal was not stored, because the table is full of paused groups.
     ///
-    /// A group that is refused for the first time has no call history yet, so it starts with a copy of the history of its key.
+    /// A group that is refused for the first time has no call history yet, so it starts with a copy of the
+    /// history of its key.
     pub(crate) fn record_refusal(
         &mut self,
         calls: &CallScope,
@@ -144,8 +148,8 @@ impl RefusedScopes {
         true
     }
 
-    /// Pauses the group `calls` until the time `until`, without reducing its rate afterwards. Does nothing if the table is full of
-    /// paused groups.
+    /// Pauses the group `calls` until the time `until`, without reducing its rate afterwards. Does nothing if
+    /// the table is full of paused groups.
     pub(crate) fn pause(&mut self, calls: &CallScope, until: ClusterTime, reason: &Label, now: ClusterTime) {
         if !self.make_room_for(calls, true, now) {
             return;
@@ -170,8 +174,9 @@ impl RefusedScopes {
         self.by_scope.get(calls).map_or(Nanos::ZERO, |paused| paused.until.since(now))
     }
 
-    /// Checks whether the vendor has just refused other operations or endpoints of the same key, without saying which calls it
-    /// limits. Returns the longest wait that those refusals caused, or `None` if there were none.
+    /// Checks whether the vendor has just refused other operations or endpoints of the same key, without
+    /// saying which calls it limits. Returns the longest wait that those refusals caused, or `None` if there
+    /// were none.
     pub(crate) fn refused_beside(&self, calls: &CallScope, now: ClusterTime) -> Option<Nanos> {
         let others = self
             .by_scope
@@ -184,8 +189,8 @@ impl RefusedScopes {
         waits.max()
     }
 
-    /// Whether this call may be made, given the vendor's refusals of similar calls. If several refused groups block it, returns
-    /// the block that ends last.
+    /// Whether this call may be made, given the vendor's refusals of similar calls. If several refused groups
+    /// block it, returns the block that ends last.
     pub(crate) fn gate(&self, call: &CallScope, now: ClusterTime) -> Gate {
         self.matching(call).fold(Gate::Open, |gate, (calls, refused)| gate.and(refused.gate(&calls, now)))
     }
@@ -208,7 +213,8 @@ impl RefusedScopes {
         self.matching(call).map(|(calls, _)| calls).collect()
     }
 
-    /// Counts a grant in every refused group of calls that contains the call. Removes those groups that have fully recovered.
+    /// Counts a grant in every refused group of calls that contains the call. Removes those groups that have
+    /// fully recovered.
     pub(crate) fn record_grant(
         &mut self,
         call: &CallScope,
@@ -230,7 +236,8 @@ impl RefusedScopes {
         self.forget_shapes_if_empty();
     }
 
-    /// Takes back the grant of a call that was never sent, in every refused group of calls that contains the call.
+    /// Takes back the grant of a call that was never sent, in every refused group of calls that contains the
+    /// call.
     pub(crate) fn refund_unsent(
         &mut self,
         call: &CallScope,
@@ -244,11 +251,11 @@ impl RefusedScopes {
         }
     }
 
-    /// Ends the pauses and slowdowns of groups of calls after an operator has resumed `key`. `is_affected` selects the keys whose
-    /// groups are removed.
+    /// Ends the pauses and slowdowns of groups of calls after an operator has resumed `key`. `is_affected`
+    /// selects the keys whose groups are removed.
     ///
-    /// Later refusals are ignored for the key's permits up to the id `last_granted`. If `key` is empty, meaning the whole resource, the
-    /// caller must ignore those refusals itself.
+    /// Later refusals are ignored for the key's permits up to the id `last_granted`. If `key` is empty,
+    /// meaning the whole resource, the caller must ignore those refusals itself.
     pub(crate) fn forget(
         &mut self,
         key: &Label,
@@ -283,14 +290,15 @@ impl RefusedScopes {
 
     fn matching(&self, call: &CallScope) -> impl Iterator<Item = (CallScope, &RefusedScope)> {
         let scopes = self.shapes.iter().map(|shape| (call.in_shape(shape), shape));
-        // Skip groups that are defined by a field that this call leaves empty. For example, a call without an operation cannot
-        // belong to any per-operation group.
+        // Skip groups that are defined by a field that this call leaves empty. For example, a call without an
+        // operation cannot belong to any per-operation group.
         let scopes = scopes.filter(|(calls, shape)| calls.shape() == *shape);
         scopes.filter_map(|(calls, _)| self.by_scope.get(&calls).map(|refused| (calls, refused)))
     }
 
-    /// Returns whether the table has room for the group `calls`, evicting other groups if necessary. Any group whose pause has
-    /// ended can be evicted, even if its rate is still reduced: without room, all calls of the key would have to be paused.
+    /// Returns whether the table has room for the group `calls`, evicting other groups if necessary. Any
+    /// group whose pause has ended can be evicted, even if its rate is still reduced: without room, all calls
+    /// of the key would have to be paused.
     fn make_room_for(&mut self, calls: &CallScope, is_inferred: bool, now: ClusterTime) -> bool {
         if self.by_scope.contains_key(calls) {
             return true;
@@ -324,7 +332,8 @@ impl RefusedScopes {
 }
 
 impl RefusedScope {
-    /// Handles the vendor's refusal of a call in this group. Returns how long to pause the group, or `None` for no pause.
+    /// Handles the vendor's refusal of a call in this group. Returns how long to pause the group, or `None`
+    /// for no pause.
     fn back_off(
         &mut self,
         rates: Rates,
@@ -336,8 +345,8 @@ impl RefusedScope {
             self.condition.back_off(rates, refusal, (last_granted, now)).map(|until| until.since(now));
         match refusal.wait {
             RefusalWait::Stated(wait) => Some(wait),
-            // The vendor has said that this group of calls is over a limit, so a single refusal is enough to pause the group.
-            // Calls outside the group are not delayed.
+            // The vendor has said that this group of calls is over a limit, so a single refusal is enough to
+            // pause the group. Calls outside the group are not delayed.
             RefusalWait::Unstated if !self.is_inferred => pause.or(Some(PAUSE_MIN)),
             RefusalWait::Unstated => pause,
             // The limit that the vendor named already blocks the calls.
@@ -345,8 +354,8 @@ impl RefusedScope {
         }
     }
 
-    /// Handles a vendor's refusal in the way that log versions before [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`] did. Returns how
-    /// long this group of calls must wait.
+    /// Handles a vendor's refusal in the way that log versions before
+    /// [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`] did. Returns how long this group of calls must wait.
     fn halve(
         &mut self,
         rates: Rates,
@@ -393,7 +402,8 @@ impl RefusedScope {
         (!left.is_zero()).then(|| Pause { left: Some(left), reason: self.reason.clone() })
     }
 
-    /// Whether this group of calls has fully recovered, so that the next refusal would be treated as the first.
+    /// Whether this group of calls has fully recovered, so that the next refusal would be treated as the
+    /// first.
     fn is_over(&self, recovery: Nanos, now: ClusterTime) -> bool {
         let Condition { pace, refused, .. } = &self.condition;
         self.until <= now

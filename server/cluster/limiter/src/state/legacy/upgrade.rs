@@ -6,8 +6,8 @@ use crate::{
 };
 
 impl ResourceState {
-    /// Ends the reduced rates and the usable slots that the limiter has inferred. Pauses run to their end, because the vendor may have
-    /// asked for them.
+    /// Ends the reduced rates and the usable slots that the limiter has inferred. Pauses run to their end,
+    /// because the vendor may have asked for them.
     pub(crate) fn drop_legacy_restrictions(&mut self, now: ClusterTime) {
         self.conditions.drop_legacy_restrictions();
         for limit in &mut self.limits {

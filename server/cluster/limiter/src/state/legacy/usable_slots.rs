@@ -1,11 +1,13 @@
-//! Learns from refusals (such as 429s) how many slots of a concurrency limit the vendor really accepts. Only the replay of log
-//! version 5 uses this.
+//! Learns from refusals (such as 429s) how many slots of a concurrency limit the vendor really accepts. Only
+//! the replay of log version 5 uses this.
 //!
-//! This is additive increase, as in TCP and Netflix's concurrency-limits. The decrease needs no factor, because each refusal
-//! shows how many calls the vendor had accepted:
+//! This is additive increase, as in TCP and Netflix's concurrency-limits. The decrease needs no factor,
+//! because each refusal shows how many calls the vendor had accepted:
 //!
-//! 1. After several refusals close together, refused calls are not replaced. So the usable slots fall to the accepted number.
-//! 2. After a number of successes, one more slot is tried. If the vendor refuses a call, the next try comes later.
+//! 1. After several refusals close together, refused calls are not replaced. So the usable slots fall to the
+//!    accepted number.
+//! 2. After a number of successes, one more slot is tried. If the vendor refuses a call, the next try comes
+//!    later.
 //! 3. If it does not, slots are added after each round of successes, in growing steps, up to the definition.
 //!
 //! While the slots are lowered, further refusals also adjust the slots, and do not reduce the rate of grants.
@@ -15,7 +17,8 @@ use minicbor::{Decode, Encode};
 use crate::model::{ClusterTime, Label, Nanos};
 use crate::state::{CowMap, StaticDefault};
 
-/// A refusal adds this to the evidence, and a success takes 1 away. So less than one refusal in four calls is noise.
+/// A refusal adds this to the evidence, and a success takes 1 away. So less than one refusal in four calls is
+/// noise.
 const REFUSAL_WEIGHT: u32 = 3;
 
 /// The evidence of two refusals, and of three, with at most one success between them.
@@ -25,7 +28,8 @@ const EVIDENCE_OF_SEVERAL: u32 = 3 * REFUSAL_WEIGHT - 1;
 /// The evidence is dropped after this time without a refusal.
 const EVIDENCE_LASTS: Nanos = Nanos::from_secs(10);
 
-/// The successes before the first try of one more slot. The number doubles with each failed try, at most twice.
+/// The successes before the first try of one more slot. The number doubles with each failed try, at most
+/// twice.
 const SUCCESSES_BEFORE_TRY: u32 = 20;
 const DOUBLINGS_MAX: u32 = 2;
 
@@ -47,8 +51,9 @@ struct Adaptation {
     evidence: u32,
     #[n(1)]
     refused_at: ClusterTime,
-    /// The operation or endpoint of the refusals in `evidence`. While it is set, the vendor may limit only that action, so the
-    /// evidence does not lower the slots. `None` if the refusals have different actions, or if most calls have this action.
+    /// The operation or endpoint of the refusals in `evidence`. While it is set, the vendor may limit only
+    /// that action, so the evidence does not lower the slots. `None` if the refusals have different actions,
+    /// or if most calls have this action.
     #[n(2)]
     sole_action: Option<Label>,
     #[n(3)]
@@ -71,7 +76,8 @@ struct Lowered {
     /// When all slots are usable again, even without successes.
     #[n(4)]
     until: ClusterTime,
-    /// The vendor has refused a call although the accepted number was not exceeded, so one refusal proves nothing.
+    /// The vendor has refused a call although the accepted number was not exceeded, so one refusal proves
+    /// nothing.
     #[n(5)]
     is_noisy: bool,
     /// The vendor has served no call since its last refusal.
@@ -81,10 +87,12 @@ struct Lowered {
 
 /// A refusal of a call that held a slot.
 pub(crate) struct SlotRefusal<'a> {
-    /// The other calls that count against the limit. The vendor has accepted them, or has not refused them yet.
+    /// The other calls that count against the limit. The vendor has accepted them, or has not refused them
+    /// yet.
     pub beside: u32,
     pub action: &'a Label,
-    /// Most of those calls have the same operation or endpoint, so a limit on that one would be a limit on all.
+    /// Most of those calls have the same operation or endpoint, so a limit on that one would be a limit on
+    /// all.
     pub is_typical: bool,
     pub is_retry: bool,
     /// The longest time for which fewer slots stay usable.
@@ -96,7 +104,8 @@ impl UsableSlots {
         self.0.len() == 0
     }
 
-    /// The number of usable slots and the time at which that reduction expires. `None` if the slots are not lowered.
+    /// The number of usable slots and the time at which that reduction expires. `None` if the slots are not
+    /// lowered.
     pub(crate) fn lowered(&self, scope_value: &Label, now: ClusterTime) -> Option<(u32, ClusterTime)> {
         let lowered = self.0.get(scope_value)?.lowered.filter(|lowered| now < lowered.until)?;
         Some((lowered.usable, lowered.until))
@@ -115,7 +124,8 @@ impl UsableSlots {
         self.0.remove(scope_value);
     }
 
-    /// Records a refusal, and returns whether lowered slots handle it, so that the rate of grants need not fall.
+    /// Records a refusal, and returns whether lowered slots handle it, so that the rate of grants need not
+    /// fall.
     pub(crate) fn record_refusal(
         &mut self,
         scope_value: &Label,
@@ -196,7 +206,8 @@ impl Adaptation {
                 let accepted = refusal.beside.clamp(tried.accepted, tried.usable - 1);
                 (accepted, if accepted == tried.accepted { tried.failed_tries + 1 } else { 0 })
             }
-            // A vendor that is full also refuses the call that replaces a refused one. Random refusals seldom follow each other.
+            // A vendor that is full also refuses the call that replaces a refused one. Random refusals seldom
+            // follow each other.
             Some(lowered) if is_several || lowered.was_refused_last && self.sole_action.is_none() => {
                 (refusal.beside.min(lowered.usable), lowered.failed_tries)
             }

@@ -1,5 +1,5 @@
-//! The counters that track how much of a limit each budget and each consumer uses. They are kept in addition to the limit's own
-//! counters.
+//! The counters that track how much of a limit each budget and each consumer uses. They are kept in addition
+//! to the limit's own counters.
 //!
 //! A budget's reserve and its ceiling are both counted like smaller copies of the limit: a ceiling
 //! of 25 % on 100 calls a minute is a limit of 25 calls a minute.
@@ -16,8 +16,8 @@ use crate::{
     state::{Counters, Scoped, StaticDefault},
 };
 
-/// The maximum number of consumers whose use of a limit is counted by name. Further consumers are counted together, without a
-/// name. The public API shows the same number of consumers.
+/// The maximum number of consumers whose use of a limit is counted by name. Further consumers are counted
+/// together, without a name. The public API shows the same number of consumers.
 pub(crate) const MAX_CONSUMERS: u32 = 1_000;
 
 /// One budget's share of one limit, with its counters.
@@ -30,8 +30,8 @@ pub(crate) struct Share {
     /// The limit's parameters, scaled to the budget's reserve. `None` if the budget has no reserve.
     #[n(2)]
     pub reserve: Option<LimitKind>,
-    /// How much of its guaranteed share (its reserve) the budget has used, for each counter of the limit. Empty for a concurrency
-    /// limit, where the number of held slots gives that information.
+    /// How much of its guaranteed share (its reserve) the budget has used, for each counter of the limit.
+    /// Empty for a concurrency limit, where the number of held slots gives that information.
     #[n(3)]
     pub reserve_used: Scoped<RateCounter>,
     /// The limit's parameters, scaled to the budget's ceiling.
@@ -47,8 +47,8 @@ pub(crate) struct Share {
 #[cbor(transparent)]
 pub(crate) struct ShareId(#[n(0)] pub u64);
 
-/// Tracks how much of a limit each consumer uses. The first label of the map key selects one of the limit's counters, such as
-/// that of one vendor key. The second label is the consumer.
+/// Tracks how much of a limit each consumer uses. The first label of the map key selects one of the limit's
+/// counters, such as that of one vendor key. The second label is the consumer.
 pub(crate) type ByConsumer = Scoped<RateCounter, (Label, Label)>;
 
 impl StaticDefault for ByConsumer {
@@ -58,11 +58,12 @@ impl StaticDefault for ByConsumer {
     }
 }
 
-/// Records what a permit debited from the per-budget and per-consumer counters of one limit, so that a release can refund or
-/// correct the debits.
+/// Records what a permit debited from the per-budget and per-consumer counters of one limit, so that a
+/// release can refund or correct the debits.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct BudgetDebit {
-    /// What the permit debited from the counters of its consumer's budget. `None` if the consumer has no budget.
+    /// What the permit debited from the counters of its consumer's budget. `None` if the consumer has no
+    /// budget.
     #[n(0)]
     pub share: Option<ShareDebit>,
     /// The consumer whose use was debited.
@@ -73,7 +74,8 @@ pub(crate) struct BudgetDebit {
     pub by_consumer: Option<Debit>,
 }
 
-/// Records what a permit debited from its budget's counters, so that a release can refund or correct the debit.
+/// Records what a permit debited from its budget's counters, so that a release can refund or correct the
+/// debit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ShareDebit {
     #[n(0)]
@@ -133,7 +135,8 @@ impl Share {
                 from.carry_over(&self.reserve_used, old_reserve, to, new_reserve, now)
             }
             (None, Some(_)) if is_rate_limit => to.fresh_reserve_counters(reserve.as_ref(), now),
-            // The share has no reserve now, or belongs to a concurrency limit, whose reserve needs no counters.
+            // The share has no reserve now, or belongs to a concurrency limit, whose reserve needs no
+            // counters.
             _ => Scoped::default(),
         };
         let used = self.carry_over_total_use(from, to, &ceiling, now);
@@ -164,7 +167,8 @@ impl Share {
         }
     }
 
-    /// Whether the share's counters and parameters match the kind of the limit. A corrupt snapshot could violate this.
+    /// Whether the share's counters and parameters match the kind of the limit. A corrupt snapshot could
+    /// violate this.
     pub(crate) fn is_consistent(&self, limit: &Limit) -> bool {
         // `field` is the name of a kind, such as `token_bucket`, without its parameters.
         let mut kinds = self.reserve.iter().chain([&self.ceiling]);
@@ -173,7 +177,8 @@ impl Share {
         has_same_kind && has_slots == limit.kind.concurrency().is_some()
     }
 
-    /// The slots of the budget's share for one counter of the limit, such as that of one key. `None` for a rate limit.
+    /// The slots of the budget's share for one counter of the limit, such as that of one key. `None` for a
+    /// rate limit.
     pub(crate) fn slots(&self, scope_value: &Label) -> Option<&Slots> {
         match &self.used {
             Counters::Slots(slots) => slots.get(scope_value),
@@ -226,16 +231,17 @@ impl DividedLimit<'_> {
         reserve.map_or_else(Scoped::default, |reserve| self.fresh_counters(reserve, now))
     }
 
-    /// Creates empty counters for a budget's share of the limit. If the limit has only one counter for the whole resource, the
-    /// share's counter is created now rather than on first use, like the limit's own counter.
+    /// Creates empty counters for a budget's share of the limit. If the limit has only one counter for the
+    /// whole resource, the share's counter is created now rather than on first use, like the limit's own
+    /// counter.
     fn fresh_counters(&self, kind: &LimitKind, now: Stamp) -> Scoped<RateCounter> {
         let params = CounterParams { kind, dispatch_tolerance: self.dispatch_tolerance };
         let is_resource_wide = self.limit.scope == Scope::Resource;
         Scoped::from_counter(is_resource_wide.then(|| RateCounter::fresh(params, now)))
     }
 
-    /// Converts the counters of a share or of consumers from the `old` to the `new` parameters, keeping their use.
-    /// `self` is the whole limit before the change, and `to` is the whole limit after it.
+    /// Converts the counters of a share or of consumers from the `old` to the `new` parameters, keeping their
+    /// use. `self` is the whole limit before the change, and `to` is the whole limit after it.
     pub(crate) fn carry_over<K: Ord + Clone + Default + ScopeValue>(
         &self,
         counters: &Scoped<RateCounter, K>,

@@ -13,8 +13,9 @@ use crate::{
     },
 };
 
-/// Identifies a limit's state within its resource, and is never reused. A limit that is removed and added again under the same
-/// name gets a new id, so that old permits cannot be refunded to or debited from the new limit.
+/// Identifies a limit's state within its resource, and is never reused. A limit that is removed and added
+/// again under the same name gets a new id, so that old permits cannot be refunded to or debited from the new
+/// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(crate) struct LimitId(#[n(0)] u64);
@@ -29,17 +30,19 @@ pub(crate) struct LimitState {
     /// Each budget's share of the limit, in the order of the resource's budgets.
     #[cbor(n(2), default)]
     pub shares: Vec<Share>,
-    /// Each consumer's use of the limit. Tracked only if the resource has budgets, and only for rate limits with resource or key
-    /// scope.
+    /// Each consumer's use of the limit. Tracked only if the resource has budgets, and only for rate limits
+    /// with resource or key scope.
     #[cbor(n(3), default)]
     pub by_consumer: LazyDefault<ByConsumer>,
     /// The vendor's reports about this limit.
     #[cbor(n(4), default)]
     pub reported: LazyDefault<VendorReported>,
-    /// For a limit on a dimension, such as LLM tokens: how many calls in a row have passed without stating an amount.
+    /// For a limit on a dimension, such as LLM tokens: how many calls in a row have passed without stating an
+    /// amount.
     #[cbor(n(5), default, skip_if = "crate::model::is_zero")]
     pub uncounted_calls: u64,
-    /// The reduced slots under log version 5, kept for replaying its entries. Later versions use `restricted_slots`.
+    /// The reduced slots under log version 5, kept for replaying its entries. Later versions use
+    /// `restricted_slots`.
     #[cbor(n(6), default, skip_if = "UsableSlots::is_empty")]
     pub legacy_reduced_slots: LazyDefault<UsableSlots>,
     /// For a rate limit: the part of each counter's use that is by callers outside Tollgate.
@@ -67,7 +70,8 @@ pub(crate) struct SlotReduction {
 }
 
 impl LimitState {
-    /// The parameters of a concurrency limit, with only the slots that are usable for this key, consumer or subject.
+    /// The parameters of a concurrency limit, with only the slots that are usable for this key, consumer or
+    /// subject.
     pub(crate) fn usable_concurrency(
         &self,
         defined: &Concurrency,
@@ -137,8 +141,8 @@ impl ResourceState {
         self.limits.iter().position(|limit| limit.id == id)
     }
 
-    /// Applies `change` to a slot that a permit holds. If the permit also holds a matching slot in its budget's share of the
-    /// limit, applies `change` to that slot too.
+    /// Applies `change` to a slot that a permit holds. If the permit also holds a matching slot in its
+    /// budget's share of the limit, applies `change` to that slot too.
     pub(crate) fn change_slots(&mut self, slot: &PermitSlot, change: impl Fn(&mut Slots, u32)) {
         let Some(limit) = self.limits.iter_mut().find(|limit| limit.id == slot.limit) else { return };
         if let Counters::Slots(slots) = &mut limit.counters
@@ -153,8 +157,8 @@ impl ResourceState {
         }
     }
 
-    /// Takes a new slot of the limit, and of the budget's share, where the permit has lost the slot that `slot` names. Does not
-    /// check for room.
+    /// Takes a new slot of the limit, and of the budget's share, where the permit has lost the slot that
+    /// `slot` names. Does not check for room.
     pub(crate) fn replace_lost_slots(
         &mut self,
         id: PermitId,
@@ -180,8 +184,9 @@ impl ResourceState {
         }
     }
 
-    /// Creates the state of a new limit. A resource-wide limit gets its counter at once, so that a later redefinition has a
-    /// remaining amount to carry over. Otherwise, raising the capacity of an unused bucket would also fill it.
+    /// Creates the state of a new limit. A resource-wide limit gets its counter at once, so that a later
+    /// redefinition has a remaining amount to carry over. Otherwise, raising the capacity of an unused bucket
+    /// would also fill it.
     pub(in crate::state) fn fresh_limit(
         &mut self,
         resource: &Resource,

@@ -5,18 +5,19 @@ use minicbor::{Decode, Encode};
 
 use crate::{model::Label, state::CowMap};
 
-/// The number of counters checked for idleness on each insertion. It is more than one so that cleanup outpaces growth.
+/// The number of counters checked for idleness on each insertion. It is more than one so that cleanup
+/// outpaces growth.
 const SWEPT_PER_INSERTION: usize = 2;
 
-/// The number of counters checked for idleness when the table is full. It is bounded so that one request cannot stall all others
-/// by scanning a million counters. The next request continues the scan.
+/// The number of counters checked for idleness when the table is full. It is bounded so that one request
+/// cannot stall all others by scanning a million counters. The next request continues the scan.
 const SWEPT_WHEN_FULL: usize = 256;
 
 /// One counter per active scope value. A resource-wide limit has a single
 /// counter, under the empty value.
 ///
-/// A counter is idle if it is indistinguishable from a new one. Idle counters are dropped when others are added, and a missing
-/// counter is treated as new.
+/// A counter is idle if it is indistinguishable from a new one. Idle counters are dropped when others are
+/// added, and a missing counter is treated as new.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Scoped<C: Clone, K: Ord + Clone + Default = Label> {
     #[n(0)]
@@ -76,7 +77,8 @@ impl<C: Clone, K: Ord + Clone + Default> Scoped<C, K> {
         Scoped { counters, last_swept: self.last_swept.clone() }
     }
 
-    /// Whether this key, consumer or subject has a counter, or there is room for one after dropping some idle counters.
+    /// Whether this key, consumer or subject has a counter, or there is room for one after dropping some idle
+    /// counters.
     pub(crate) fn make_room_for(&mut self, scope_value: &K, max: u32, is_idle: impl Fn(&C) -> bool) -> bool {
         if self.counters.contains_key(scope_value) {
             return true;
@@ -89,7 +91,8 @@ impl<C: Clone, K: Ord + Clone + Default> Scoped<C, K> {
         self.counters.len() < max
     }
 
-    /// Checks the next `max` counters in round-robin order, and drops those that are idle. Returns the number checked.
+    /// Checks the next `max` counters in round-robin order, and drops those that are idle. Returns the number
+    /// checked.
     pub(crate) fn sweep(&mut self, max: usize, is_idle: impl Fn(&C) -> bool) -> usize {
         let after_last = self.counters.iter_after(Some(&self.last_swept));
         let from_start = self.counters.iter().take_while(|(scope_value, _)| **scope_value <= self.last_swept);

@@ -5,14 +5,16 @@ use crate::{
     state::{Counters, LimitState, ResourceState, Share},
 };
 
-/// The maximum memory for counters across all resources, with each counter at its largest possible size. Documented in the public
-/// API.
+/// The maximum memory for counters across all resources, with each counter at its largest possible size.
+/// Documented in the public API.
 pub(crate) const MAX_COUNTER_BYTES: u64 = if cfg!(test) { 16 << 20 } else { 3 << 30 };
 
-/// The overhead of a counter: the name of its key, consumer or subject, and its entry in a map that is half full.
+/// The overhead of a counter: the name of its key, consumer or subject, and its entry in a map that is half
+/// full.
 const COUNTER_OVERHEAD_BYTES: u64 = 512;
 
-/// The maximum memory that a token bucket needs to track how much of each past debit is refundable. See `counter/dips.rs`.
+/// The maximum memory that a token bucket needs to track how much of each past debit is refundable. See
+/// `counter/dips.rs`.
 const REFUND_HISTORY_BYTES: u64 = 2 << 10;
 
 /// The size of one sub-bucket: a short interval of a sliding window, with the amount granted in it.
@@ -25,7 +27,8 @@ pub(crate) struct CounterMemory {
     pub team: Option<TokenId>,
 }
 
-/// The maximum size of one counter of this kind. Held slots are excluded, because the bound on leases covers them.
+/// The maximum size of one counter of this kind. Held slots are excluded, because the bound on leases covers
+/// them.
 fn counter_bytes(kind: &LimitKind) -> u64 {
     match kind {
         LimitKind::TokenBucket(_) => COUNTER_OVERHEAD_BYTES + REFUND_HISTORY_BYTES,

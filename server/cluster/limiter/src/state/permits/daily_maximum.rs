@@ -6,8 +6,8 @@ use crate::model::{ClusterTime, Nanos};
 
 const DAY: Nanos = Nanos::from_secs(24 * 3_600);
 
-/// Two maxima that rotate, so a duration is remembered for one to two days. Only a new duration rotates them, so Friday's
-/// maximum survives a weekend without calls.
+/// Two maxima that rotate, so a duration is remembered for one to two days. Only a new duration rotates them,
+/// so Friday's maximum survives a weekend without calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct DailyMaximum {
     #[n(0)]

@@ -1,16 +1,19 @@
 //! Measures how long a resource's calls take, to estimate when a call that got no response has ended.
 //!
-//! After a client times out, the vendor may still be working on the *unanswered* call, so its concurrency slots must stay taken.
-//! The *keep time* is how long they stay taken, counted from the grant.
+//! After a client times out, the vendor may still be working on the *unanswered* call, so its concurrency
+//! slots must stay taken. The *keep time* is how long they stay taken, counted from the grant.
 //!
-//! A broken connection hits a random call, and most calls are short, so its keep time follows the recent calls. A worker's death hits
-//! the calls in flight, which are mostly the long ones, so their keep time is the longest call of the last day.
+//! A broken connection hits a random call, and most calls are short, so its keep time follows the recent
+//! calls. A worker's death hits the calls in flight, which are mostly the long ones, so their keep time is
+//! the longest call of the last day.
 //!
-//! A call that has outlived the recent calls gets that keep time too. But calls that always time out are never measured, and may be
-//! longer still. So if the vendor refuses a call just after such a keep time has ended, in its *trial*, later ones are *stretched*.
+//! A call that has outlived the recent calls gets that keep time too. But calls that always time out are
+//! never measured, and may be longer still. So if the vendor refuses a call just after such a keep time has
+//! ended, in its *trial*, later ones are *stretched*.
 //!
-//! Only the tail of the distribution matters. So successful (*served*) calls are counted in blocks, and each block keeps only its
-//! longest duration. They are tracked for the whole resource, and for each *action* (operation or endpoint).
+//! Only the tail of the distribution matters. So successful (*served*) calls are counted in blocks, and each
+//! block keeps only its longest duration. They are tracked for the whole resource, and for each *action*
+//! (operation or endpoint).
 
 use minicbor::{Decode, Encode};
 
@@ -20,15 +23,16 @@ use crate::{
     state::{SmallMap, StaticDefault},
 };
 
-/// The calls per block. With 20, the median of the blocks' longest calls is about the 97th percentile, and ignores outliers.
+/// The calls per block. With 20, the median of the blocks' longest calls is about the 97th percentile, and
+/// ignores outliers.
 const BLOCK_CALLS: u64 = 20;
 /// The number of blocks that are kept, including the block that is being filled.
 const BLOCKS: usize = 8;
 /// The number of full blocks that are needed before their median is used.
 const BLOCKS_MIN: usize = 3;
 
-/// Sets the safety margin for small samples. After n calls, the longest duration is raised by `MARGIN_CALLS / n` of itself, and
-/// at least by a quarter. So it is doubled after 8 calls.
+/// Sets the safety margin for small samples. After n calls, the longest duration is raised by
+/// `MARGIN_CALLS / n` of itself, and at least by a quarter. So it is doubled after 8 calls.
 const MARGIN_CALLS: u64 = 8;
 
 /// The maximum number of operations and endpoints with durations of their own.
@@ -53,7 +57,8 @@ pub(crate) struct Durations {
     /// The calls of each operation, or of each endpoint if they have no operation.
     #[n(1)]
     by_action: SmallMap<Label, LongestCalls>,
-    /// The percentage that is added to each keep time, because the vendor refused calls after earlier keep times had ended.
+    /// The percentage that is added to each keep time, because the vendor refused calls after earlier keep
+    /// times had ended.
     #[n(2)]
     stretch_percent: u64,
     #[n(3)]
@@ -71,10 +76,12 @@ struct LongestCalls {
     /// The longest call of each block, as a ring.
     #[n(1)]
     longest: [Nanos; BLOCKS],
-    /// The resource's count of served calls when this entry was last used. The entry with the lowest value is evicted first.
+    /// The resource's count of served calls when this entry was last used. The entry with the lowest value is
+    /// evicted first.
     #[n(2)]
     last_used: u64,
-    /// How many unanswered calls of this action outlasted the usual duration before any call of the action was served.
+    /// How many unanswered calls of this action outlasted the usual duration before any call of the action
+    /// was served.
     #[n(3)]
     overdue: u32,
     /// `None` until a call is served under `LogVersion::SLOTS_OUTLAST_THEIR_WORKER`.
@@ -82,7 +89,8 @@ struct LongestCalls {
     of_day: Option<DailyMaximum>,
 }
 
-/// The time just after a keep time has ended. A first refusal in this time shows that the keep time was too short.
+/// The time just after a keep time has ended. A first refusal in this time shows that the keep time was too
+/// short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Trial {
     #[n(0)]
@@ -113,8 +121,8 @@ impl Durations {
         }
     }
 
-    /// The longest call of `action` in the last day. The resource's longest call takes its place if the action has few calls, or
-    /// if it may have been evicted during that day.
+    /// The longest call of `action` in the last day. The resource's longest call takes its place if the
+    /// action has few calls, or if it may have been evicted during that day.
     pub(crate) fn longest_of_day(&self, action: &Label) -> Option<Nanos> {
         let has_all_actions = self.by_action.iter().count() < ACTIONS_MAX;
         let of_action = self.by_action.get(action).map(|(_, of_action)| of_action);
@@ -137,8 +145,8 @@ impl Durations {
         usual.is_some_and(|usual| age > usual + Nanos(usual.0 / 4))
     }
 
-    /// Whether the number of served calls has just become large enough for a useful estimate. The caller then shortens the
-    /// cautious keep times that were set earlier.
+    /// Whether the number of served calls has just become large enough for a useful estimate. The caller then
+    /// shortens the cautious keep times that were set earlier.
     pub(crate) fn has_just_enough_samples(&self) -> bool {
         self.all.calls == MARGIN_CALLS
     }
@@ -157,7 +165,8 @@ impl Durations {
         !action.is_empty() && self.by_action.get(action).is_none_or(|(_, of_action)| of_action.calls == 0)
     }
 
-    /// The durations of an operation or endpoint. If the table is full, a new entry evicts the least recently used entry.
+    /// The durations of an operation or endpoint. If the table is full, a new entry evicts the least recently
+    /// used entry.
     fn get_or_insert_action(&mut self, action: &Label) -> &mut LongestCalls {
         if self.by_action.get(action).is_none() && self.by_action.iter().count() >= ACTIONS_MAX {
             let least_recently_used = self
@@ -170,8 +179,9 @@ impl Durations {
         self.by_action.or_default(action)
     }
 
-    /// Records a call that got no response, and returns when it has probably ended. `None` means that its slots stay taken until
-    /// `lease_end`. `slots` is the size of the smallest concurrency limit that applies to the call. The keep time is `at_least` long.
+    /// Records a call that got no response, and returns when it has probably ended. `None` means that its
+    /// slots stay taken until `lease_end`. `slots` is the size of the smallest concurrency limit that applies
+    /// to the call. The keep time is `at_least` long.
     pub(crate) fn record_unanswered(
         &mut self,
         action: &Label,
@@ -186,7 +196,8 @@ impl Durations {
         let age = now.since(granted_at);
         let usual = match self.probably_ends_within(action, age) {
             Some(usual) => usual,
-            // No call has been served yet. Without an initial keep time, the call keeps its slots for its whole lease.
+            // No call has been served yet. Without an initial keep time, the call keeps its slots for its
+            // whole lease.
             None => self.allot_initial_keep_time(slots)?,
         };
         let extra_time = self.allot_extra_time(action, age, usual);
@@ -209,8 +220,8 @@ impl Durations {
         }
     }
 
-    /// Counts an unanswered call while no call has been served yet, and returns its keep time. The first such calls, up to half of
-    /// `slots`, get `None` and keep their slots for their whole lease.
+    /// Counts an unanswered call while no call has been served yet, and returns its keep time. The first such
+    /// calls, up to half of `slots`, get `None` and keep their slots for their whole lease.
     fn allot_initial_keep_time(&mut self, slots: u32) -> Option<Nanos> {
         self.unanswered_before_first_served = self.unanswered_before_first_served.saturating_add(1);
         if self.unanswered_before_first_served <= slots / 2 { None } else { Some(INITIAL_KEEP_TIME) }
@@ -224,8 +235,9 @@ impl Durations {
 
     /// How many more nanoseconds an unanswered call is assumed to run: normally a third of its age.
     ///
-    /// If its action has never been served and the call has outlasted the `usual` duration, the action may be much slower than
-    /// all others. The call is then recorded as overdue, and the extra time doubles with each such call.
+    /// If its action has never been served and the call has outlasted the `usual` duration, the action may be
+    /// much slower than all others. The call is then recorded as overdue, and the extra time doubles with
+    /// each such call.
     fn allot_extra_time(&mut self, action: &Label, age: Nanos, usual: Nanos) -> u64 {
         let is_overdue = self.was_never_served(action) && age >= usual;
         if !is_overdue {
@@ -239,8 +251,8 @@ impl Durations {
         (age.0 / OVERDUE_DIVISOR).saturating_mul(1 << doublings)
     }
 
-    /// Records a refusal, and lengthens later keep times if it falls within the trial. A refusal before the trial begins cannot be
-    /// caused by a short keep time, so it only cancels the trial.
+    /// Records a refusal, and lengthens later keep times if it falls within the trial. A refusal before the
+    /// trial begins cannot be caused by a short keep time, so it only cancels the trial.
     pub(crate) fn record_refusal(&mut self, now: ClusterTime) {
         let Some(trial) = self.trial.take_if(|trial| now < trial.ends) else { return };
         if trial.begins <= now {
@@ -249,8 +261,8 @@ impl Durations {
         }
     }
 
-    /// The time within which nearly all calls of `action` that reach this age have ended. Until the action has a full block of
-    /// calls, the estimate for the whole resource is used if it is longer.
+    /// The time within which nearly all calls of `action` that reach this age have ended. Until the action
+    /// has a full block of calls, the estimate for the whole resource is used if it is longer.
     fn probably_ends_within(&self, action: &Label, age: Nanos) -> Option<Nanos> {
         match self.by_action.get(action) {
             Some((_, of_action)) if of_action.calls >= BLOCK_CALLS => of_action.longest_expected(age),

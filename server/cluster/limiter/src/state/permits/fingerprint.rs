@@ -4,17 +4,19 @@ use minicbor::{Decode, Encode};
 
 use crate::model::Acquire;
 
-/// A hash that detects whether a retry has the same body as the original request: 128-bit FNV-1a over the request's log encoding.
-/// It is not collision-resistant, but a client that crafts a collision only receives its own first permit again.
+/// A hash that detects whether a retry has the same body as the original request: 128-bit FNV-1a over the
+/// request's log encoding. It is not collision-resistant, but a client that crafts a collision only receives
+/// its own first permit again.
 ///
-/// A request that sets no new field must keep its encoding, and so its fingerprint, between versions. Replicas of different
-/// versions must agree on whether two requests are the same.
+/// A request that sets no new field must keep its encoding, and so its fingerprint, between versions.
+/// Replicas of different versions must agree on whether two requests are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(crate) struct Fingerprint(#[n(0)] pub(super) u128);
 
 impl Fingerprint {
-    /// Hashes the request as the client sent it, because a retry may pass through a node with another version or presets.
+    /// Hashes the request as the client sent it, because a retry may pass through a node with another version
+    /// or presets.
     pub(crate) fn of(acquire: &Acquire) -> Fingerprint {
         // Start from the standard offset basis of 128-bit FNV.
         let mut hash = Fnv1a(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d);

@@ -1,10 +1,10 @@
 //! Permits that hold slots, or whose cost a release can still correct (settle).
 //!
-//! A permit allows one call. A *slot* is its place in a concurrency limit, which it holds under a *lease* that expires unless the
-//! client renews it. A permit without a lease is stored only while it is settleable.
+//! A permit allows one call. A *slot* is its place in a concurrency limit, which it holds under a *lease*
+//! that expires unless the client renews it. A permit without a lease is stored only while it is settleable.
 //!
-//! A grant calls `insert`, a renewal `extend`, and a release `remove`. If no release comes, `expire_next` ends the lease, and
-//! `forget_next` removes the record once its slots are free.
+//! A grant calls `insert`, a renewal `extend`, and a release `remove`. If no release comes, `expire_next`
+//! ends the lease, and `forget_next` removes the record once its slots are free.
 
 mod daily_maximum;
 pub(super) mod durations;
@@ -19,12 +19,12 @@ pub(crate) use self::record::{Debited, Debits, Permit, PermitSlot, PermitSlots};
 use super::{CowMap, Shared, TeamIndex};
 use crate::model::{CallId, ClusterTime, PermitId, TokenId};
 
-/// The maximum number of permits without slots that are kept so that a release can correct their cost, across all resources. The
-/// oldest is evicted first. Documented in the public API.
+/// The maximum number of permits without slots that are kept so that a release can correct their cost, across
+/// all resources. The oldest is evicted first. Documented in the public API.
 pub(crate) const MAX_SETTLEABLE_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
-/// The maximum number of leased permits across all resources, including expired permits whose slots have not been reclaimed yet.
-/// Documented in the public API.
+/// The maximum number of leased permits across all resources, including expired permits whose slots have not
+/// been reclaimed yet. Documented in the public API.
 pub(crate) const MAX_LEASED_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
 /// How much a permit counts against the quota of its team.
@@ -32,11 +32,12 @@ const WEIGHT_PER_PERMIT: u64 = 1;
 
 /// All stored permits, indexed by their expiry.
 ///
-/// A permit ends as soon as its lease expires. Its record stays while its slots are kept for the limit's `grace` and `quarantine`
-/// times, so that operators can see who holds them.
+/// A permit ends as soon as its lease expires. Its record stays while its slots are kept for the limit's
+/// `grace` and `quarantine` times, so that operators can see who holds them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Permits {
-    /// Permits with a lease. Records are large, so they are stored behind a pointer that the map can move cheaply.
+    /// Permits with a lease. Records are large, so they are stored behind a pointer that the map can move
+    /// cheaply.
     #[n(0)]
     leased: CowMap<PermitId, Shared<Permit>>,
     /// Permits without a lease. They have a separate map so that the oldest is easy to find for eviction.
@@ -45,7 +46,8 @@ pub(crate) struct Permits {
     /// An index of the leased permits, sorted by when their lease expires.
     #[n(1)]
     by_lease_end: CowMap<(ClusterTime, PermitId), ()>,
-    /// An index of the permits whose lease has expired or that never had one, sorted by when their record can be removed.
+    /// An index of the permits whose lease has expired or that never had one, sorted by when their record can
+    /// be removed.
     #[n(2)]
     by_removal_time: CowMap<(ClusterTime, PermitId), ()>,
     #[cbor(skip)]
@@ -86,7 +88,8 @@ impl Permits {
         self.settleable.get(&id).or_else(|| self.leased.get(&id)).map(|permit| &**permit)
     }
 
-    /// Looks up a permit that has not ended. The result does not depend on whether ended records have been removed yet.
+    /// Looks up a permit that has not ended. The result does not depend on whether ended records have been
+    /// removed yet.
     pub(crate) fn live(&self, id: PermitId, now: ClusterTime) -> Option<&Permit> {
         self.get(id).filter(|permit| crate::seeded_bug!("expired-revives") || now < permit.ends_at)
     }
@@ -114,7 +117,8 @@ impl Permits {
         Some(&mut self.get_mut(id)?.slots)
     }
 
-    /// Replaces the slots of a permit that has ended, and reschedules the removal of its record for when they become free.
+    /// Replaces the slots of a permit that has ended, and reschedules the removal of its record for when they
+    /// become free.
     pub(crate) fn replace_slots(&mut self, id: PermitId, slots: PermitSlots) {
         let Some(permit) = self.get_mut(id) else { return };
         let old_removal_time = permit.reclaimed_at();
@@ -161,8 +165,8 @@ impl Permits {
         Some(permit)
     }
 
-    /// Records a report about a permit's call. `is_failure` means that the call was throttled, failed or timed out. Returns
-    /// whether such a failure was reported before, or `false` if the permit is not stored.
+    /// Records a report about a permit's call. `is_failure` means that the call was throttled, failed or
+    /// timed out. Returns whether such a failure was reported before, or `false` if the permit is not stored.
     pub(crate) fn note_report(&mut self, id: PermitId, is_failure: bool) -> bool {
         let Some(permit) = self.get_mut(id) else { return false };
         let was_reported = permit.reported;
@@ -223,7 +227,8 @@ impl Permits {
         Some((oldest, self.remove(oldest)?))
     }
 
-    /// The permits that [`evict_excess_permits`](Self::evict_excess_permits) will evict after `grants` more permits are stored.
+    /// The permits that [`evict_excess_permits`](Self::evict_excess_permits) will evict after `grants` more
+    /// permits are stored.
     pub(crate) fn evicted_after(&self, grants: usize) -> impl Iterator<Item = &Permit> {
         let surplus = (self.settleable.len() + grants).saturating_sub(MAX_SETTLEABLE_IN_ALL);
         self.settleable.iter().take(surplus).map(|(_, permit)| &**permit)
@@ -243,8 +248,8 @@ impl Permits {
         if leased { &mut self.leased_by_team } else { &mut self.settleable_by_team }
     }
 
-    /// Rebuilds the per-team indexes after decoding. Also moves permits without a lease out of `leased`, where older snapshots
-    /// store them.
+    /// Rebuilds the per-team indexes after decoding. Also moves permits without a lease out of `leased`,
+    /// where older snapshots store them.
     pub(crate) fn rebuild_indexes(&mut self) {
         let settleable = self.leased.iter().filter(|(_, permit)| !permit.leased);
         for id in settleable.map(|(id, _)| *id).collect::<Vec<_>>() {

@@ -1,4 +1,5 @@
-//! The stored record of one permit: who acquired it, its debits of rate limits, and its slots in concurrency limits.
+//! The stored record of one permit: who acquired it, its debits of rate limits, and its slots in concurrency
+//! limits.
 
 use std::collections::BTreeMap;
 
@@ -27,12 +28,12 @@ pub(crate) struct Permit {
     pub resource: ResourceName,
     #[n(1)]
     pub granted_at: ClusterTime,
-    /// When the permit ends. For a permit with a lease, this is when the lease expires. For other permits, it is the deadline for
-    /// a release to correct the cost.
+    /// When the permit ends. For a permit with a lease, this is when the lease expires. For other permits, it
+    /// is the deadline for a release to correct the cost.
     #[n(2)]
     pub ends_at: ClusterTime,
-    /// Whether the permit has a lease, because it holds slots or makes a call whose result other requests wait for. If not, the
-    /// client sees no lease or slots in the grant, and cannot renew it.
+    /// Whether the permit has a lease, because it holds slots or makes a call whose result other requests
+    /// wait for. If not, the client sees no lease or slots in the grant, and cannot renew it.
     #[n(3)]
     pub leased: bool,
     #[n(4)]
@@ -66,19 +67,23 @@ pub(crate) struct Permit {
     /// The limiter chose the key, because the request named none.
     #[cbor(n(18), default, skip_if = "std::ops::Not::not")]
     pub chose_key: bool,
-    /// The client's id for the call, which its retries share. Set once the call is reported, or released without a response.
+    /// The client's id for the call, which its retries share. Set once the call is reported, or released
+    /// without a response.
     #[n(19)]
     pub call_id: Option<CallId>,
     /// The permit was released without a response. It is stored only because its slots are still taken.
     #[cbor(n(20), default, skip_if = "std::ops::Not::not")]
     pub is_unanswered: bool,
-    /// Set while the worker that holds the permit sends no heartbeats. The slots may then be reclaimed before the lease ends.
+    /// Set while the worker that holds the permit sends no heartbeats. The slots may then be reclaimed before
+    /// the lease ends.
     #[n(21)]
     pub silent_since: Option<ClusterTime>,
-    /// The worker has been silent during the call, so the time until the release is no measure of the call's duration.
+    /// The worker has been silent during the call, so the time until the release is no measure of the call's
+    /// duration.
     #[cbor(n(22), default, skip_if = "std::ops::Not::not")]
     pub was_silent: bool,
-    /// For a cancelled call whose worker may be gone: when its slots are freed if the worker turns out to be alive.
+    /// For a cancelled call whose worker may be gone: when its slots are freed if the worker turns out to be
+    /// alive.
     #[n(23)]
     pub ends_if_alive: Option<ClusterTime>,
     /// By how much the permit's dispatch tolerance exceeds that of the definition.
@@ -110,8 +115,9 @@ pub(crate) struct PermitSlot {
     /// The number of the slot.
     #[n(2)]
     pub index: u32,
-    /// How long the slot stays taken after the permit ends, because the call may still be running at the vendor. This is the
-    /// limit's `grace` plus `quarantine`, or the estimated remaining time of a call that got no response.
+    /// How long the slot stays taken after the permit ends, because the call may still be running at the
+    /// vendor. This is the limit's `grace` plus `quarantine`, or the estimated remaining time of a call that
+    /// got no response.
     #[n(3)]
     pub kept_for: Nanos,
     /// The matching slot in the share of the holder's budget, if that budget has a share of this limit.
@@ -120,8 +126,9 @@ pub(crate) struct PermitSlot {
 }
 
 impl Permit {
-    /// When the limiter frees everything that the permit holds, unless the permit is released or renewed first. By then all its
-    /// slots are free, and a request that waits for the result of this permit's call may make the call itself.
+    /// When the limiter frees everything that the permit holds, unless the permit is released or renewed
+    /// first. By then all its slots are free, and a request that waits for the result of this permit's call
+    /// may make the call itself.
     pub(crate) fn reclaimed_at(&self) -> ClusterTime {
         let grace_without_slots = if self.coalesce_key.is_some() { COALESCED_GRACE } else { Nanos::ZERO };
         let slots_kept_for = self.slots.iter().map(|slot| slot.kept_for).max();

@@ -1,6 +1,6 @@
-//! Remembers the key, operation, consumer and subject of recently released permits, because a client may report the vendor's
-//! response after the release, with only the permit id. Only resources with keys need this, to find the key that the report is
-//! about.
+//! Remembers the key, operation, consumer and subject of recently released permits, because a client may
+//! report the vendor's response after the release, with only the permit id. Only resources with keys need
+//! this, to find the key that the report is about.
 
 use minicbor::{Decode, Encode};
 
@@ -9,7 +9,8 @@ use crate::{
     state::{CowMap, Permit, StaticDefault},
 };
 
-/// The maximum number of released permits that a resource remembers. The oldest is evicted first. Documented in the public API.
+/// The maximum number of released permits that a resource remembers. The oldest is evicted first. Documented
+/// in the public API.
 const CALLS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

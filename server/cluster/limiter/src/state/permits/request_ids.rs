@@ -1,4 +1,5 @@
-//! Idempotency: remembers the ids of granted requests, so that a retry gets the same permit and is not debited again.
+//! Idempotency: remembers the ids of granted requests, so that a retry gets the same permit and is not
+//! debited again.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -11,16 +12,16 @@ use crate::{
     state::{CowMap, TeamIndex, collections::hash_index::HashIndex},
 };
 
-/// The minimum time for which the id of a granted request is kept, unless [`MAX_REQUEST_IDS`] newer ids evict it. Documented in
-/// the public API.
+/// The minimum time for which the id of a granted request is kept, unless [`MAX_REQUEST_IDS`] newer ids evict
+/// it. Documented in the public API.
 pub(crate) const RETENTION: Nanos = Nanos::from_secs(10 * 60);
 
-/// The maximum number of stored request ids. It bounds their memory to about 270 MB at any request rate. Documented in the public
-/// API.
+/// The maximum number of stored request ids. It bounds their memory to about 270 MB at any request rate.
+/// Documented in the public API.
 pub(crate) const MAX_REQUEST_IDS: usize = 1_000_000;
 
-/// The maximum number of ids that one insertion evicts. It is more than one so that the table shrinks after a peak, and small so
-/// that no request has to clear a whole expired table.
+/// The maximum number of ids that one insertion evicts. It is more than one so that the table shrinks after a
+/// peak, and small so that no request has to clear a whole expired table.
 const EVICTED_PER_INSERTION: usize = 4;
 
 /// The parts of a grant that are needed to answer a retry of the request.
@@ -90,7 +91,8 @@ impl RequestIds {
             .filter(|granted| !crate::seeded_bug!("no-dedupe") && !is_past_retention(granted, now))
     }
 
-    /// Stores the grant for a request id. If the id's team then has more than `quota` ids, its oldest ids are evicted.
+    /// Stores the grant for a request id. If the id's team then has more than `quota` ids, its oldest ids are
+    /// evicted.
     pub(crate) fn insert(&mut self, id: RequestId, granted: RememberedGrant, quota: u64, now: ClusterTime) {
         let hash = hash(&id);
         // Remove any expired entry with the same id that has not been evicted yet.
@@ -108,7 +110,8 @@ impl RequestIds {
 
     /// Records that the grant was returned to a retry of the request.
     pub(crate) fn note_replay(&mut self, id: &RequestId) {
-        // Check before mutating, so that a repeated retry does not copy a part of the map that it shares with a snapshot.
+        // Check before mutating, so that a repeated retry does not copy a part of the map that it shares with
+        // a snapshot.
         let permit =
             self.find(id, hash(id)).filter(|granted| !granted.replayed).map(|granted| granted.permit);
         if let Some(entry) = permit.and_then(|permit| self.by_permit.get_mut(&permit)) {
@@ -151,7 +154,8 @@ impl RequestIds {
         self.by_permit.insert(permit, entry);
     }
 
-    /// Evicts the oldest ids while they are past their retention or there are more than `max`, a few at a time.
+    /// Evicts the oldest ids while they are past their retention or there are more than `max`, a few at a
+    /// time.
     fn evict_oldest(&mut self, max: usize, now: ClusterTime) {
         for _ in 0..EVICTED_PER_INSERTION {
             let Some((&permit, entry)) = self.by_permit.first() else { return };
@@ -164,8 +168,8 @@ impl RequestIds {
     }
 }
 
-/// Hashes a request id with SipHash, because clients choose their ids, and colliding ids are searched linearly. The hash is the
-/// same in every process, but is never encoded, so nothing relies on that.
+/// Hashes a request id with SipHash, because clients choose their ids, and colliding ids are searched
+/// linearly. The hash is the same in every process, but is never encoded, so nothing relies on that.
 fn hash(id: &RequestId) -> u64 {
     let mut hasher = DefaultHasher::new();
     id.hash(&mut hasher);
@@ -181,7 +185,8 @@ impl PartialEq for RequestIds {
 
 impl Eq for RequestIds {}
 
-/// Keeps the snapshot format of earlier versions, which has two maps: grants by request id, and request ids by permit.
+/// Keeps the snapshot format of earlier versions, which has two maps: grants by request id, and request ids
+/// by permit.
 impl<C> Encode<C> for RequestIds {
     fn encode<W: minicbor::encode::Write>(
         &self,

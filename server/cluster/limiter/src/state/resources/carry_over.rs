@@ -1,7 +1,8 @@
-//! Installs a definition, and converts the counters of each old limit to the parameters of the limit that succeeds it.
+//! Installs a definition, and converts the counters of each old limit to the parameters of the limit that
+//! succeeds it.
 //!
-//! This is the common step of an operator's edit (`redefine.rs`) and of adopting an amount that the vendor reports
-//! (`vendor_figures/tighten.rs`). A limit that succeeds no old limit starts with new counters.
+//! This is the common step of an operator's edit (`redefine.rs`) and of adopting an amount that the vendor
+//! reports (`vendor_figures/tighten.rs`). A limit that succeeds no old limit starts with new counters.
 
 use crate::{
     counter::CounterParams,
@@ -13,8 +14,8 @@ use crate::{
 };
 
 impl ResourceState {
-    /// Makes `definition` the effective definition. For each of its limits, `predecessors` holds the position of the old limit
-    /// whose state it inherits.
+    /// Makes `definition` the effective definition. For each of its limits, `predecessors` holds the position
+    /// of the old limit whose state it inherits.
     pub(in crate::state) fn install_definition(
         &mut self,
         definition: Resource,
@@ -38,7 +39,8 @@ impl ResourceState {
             .collect();
     }
 
-    /// Carries a limit's use over to its new parameters, including the use of each budget that keeps its name.
+    /// Carries a limit's use over to its new parameters, including the use of each budget that keeps its
+    /// name.
     fn carry_over(
         &mut self,
         state: &LimitState,
@@ -72,7 +74,8 @@ impl ResourceState {
         let by_consumer = if new.budgets.is_empty() {
             LazyDefault::default()
         } else {
-            // Convert from the new capacity, or the tokens added to a larger bucket would count as each consumer's use.
+            // Convert from the new capacity, or the tokens added to a larger bucket would count as each
+            // consumer's use.
             let old_with_new_capacity = old_limit.kind.with_capacity_of(&new_limit.kind);
             LazyDefault::new(old_whole.carry_over(
                 &state.by_consumer,

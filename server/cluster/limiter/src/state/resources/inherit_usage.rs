@@ -1,7 +1,9 @@
-//! Keeps an operator's edit from refilling a limit by replacing it, or by shortening its period and lengthening it again.
+//! Keeps an operator's edit from refilling a limit by replacing it, or by shortening its period and
+//! lengthening it again.
 //!
-//! For example, an edit replaces an hourly limit that has counted 70 calls with a daily limit. The daily limit then starts with
-//! 70 calls used. The hourly limit is remembered until those calls expire, because a later edit may bring it back.
+//! For example, an edit replaces an hourly limit that has counted 70 calls with a daily limit. The daily
+//! limit then starts with 70 calls used. The hourly limit is remembered until those calls expire, because a
+//! later edit may bring it back.
 
 use std::mem;
 
@@ -14,9 +16,9 @@ use crate::{
 };
 
 impl ResourceState {
-    /// After an update, gives new and changed limits the use that removed or shortened limits have counted. `old_uses` has the
-    /// rate limits of the earlier definition, with their positions. For each new limit, `predecessors` holds the position of
-    /// the old limit whose counters it has inherited.
+    /// After an update, gives new and changed limits the use that removed or shortened limits have counted.
+    /// `old_uses` has the rate limits of the earlier definition, with their positions. For each new limit,
+    /// `predecessors` holds the position of the old limit whose counters it has inherited.
     pub(in crate::state) fn inherit_usage(
         &mut self,
         old_uses: Vec<(usize, PastUse)>,
@@ -28,7 +30,8 @@ impl ResourceState {
         let dropped_earlier = mem::take(&mut self.dropped_limits);
         for (limit_index, (limit, predecessor)) in new.limits.iter().zip(predecessors).enumerate() {
             let of_predecessor = old_uses.iter().find(|(old_index, _)| Some(*old_index) == *predecessor);
-            // Skip a limit that keeps its period, because its inherited counters already hold all the relevant use.
+            // Skip a limit that keeps its period, because its inherited counters already hold all the
+            // relevant use.
             if of_predecessor.is_some_and(|(_, past)| past.limit.kind.period() == limit.kind.period()) {
                 continue;
             }

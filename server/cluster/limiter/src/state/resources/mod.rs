@@ -1,11 +1,12 @@
 //! The table of all resources, by name.
 //!
-//! With many resources, consecutive requests rarely use the same one, and a tree lookup by name would miss the CPU cache at every
-//! level. So states are stored in buckets by the hash of their name ([`super::collections::linear_hashing`]). Iteration and
-//! encoding follow a separate sorted set of names, so hashes never affect the output.
+//! With many resources, consecutive requests rarely use the same one, and a tree lookup by name would miss
+//! the CPU cache at every level. So states are stored in buckets by the hash of their name
+//! ([`super::collections::linear_hashing`]). Iteration and encoding follow a separate sorted set of names, so
+//! hashes never affect the output.
 //!
-//! Each bucket is sorted by hash and name. Even if an attacker makes all names fall into one bucket, a lookup is a binary search.
-//! Only the first change after a clone is slow, because it copies the bucket.
+//! Each bucket is sorted by hash and name. Even if an attacker makes all names fall into one bucket, a lookup
+//! is a binary search. Only the first change after a clone is slow, because it copies the bucket.
 
 mod carry_over;
 mod inherit_usage;
@@ -22,12 +23,13 @@ use smallvec::SmallVec;
 use super::{CowMap, READ_AHEAD, ResourceState, Shared, collections::linear_hashing::bucket_of};
 use crate::model::ResourceName;
 
-/// The average number of resources per bucket: small enough that a bucket is cheap to copy, large enough that the table has few
-/// buckets.
+/// The average number of resources per bucket: small enough that a bucket is cheap to copy, large enough that
+/// the table has few buckets.
 const BUCKET_MEAN: usize = 32;
 
 /// One bucket of the hash table: resources with the hashes of their names, sorted by hash and then by name.
-/// `Shared` is a copy-on-write `Arc`. A state has its name in `effective`, the definition by which it grants permits.
+/// `Shared` is a copy-on-write `Arc`. A state has its name in `effective`, the definition by which it grants
+/// permits.
 type Bucket = Vec<(u64, Shared<ResourceState>)>;
 
 /// A copy-on-write hash table of resources. Clones share unchanged buckets.
@@ -59,8 +61,9 @@ impl Resources {
         self.search(hash(name), name)?.ok()
     }
 
-    /// Guesses the state of each named resource from the hash of its name, for prefetching. It does not compare the names,
-    /// because reading them would cause the cache misses that prefetching is meant to avoid.
+    /// Guesses the state of each named resource from the hash of its name, for prefetching. It does not
+    /// compare the names, because reading them would cause the cache misses that prefetching is meant to
+    /// avoid.
     pub(super) fn likely_states(&self, names: &[&ResourceName]) -> SmallVec<[&ResourceState; READ_AHEAD]> {
         let mut buckets = SmallVec::<[_; READ_AHEAD]>::new();
         for name in names {
@@ -70,7 +73,8 @@ impl Resources {
             }
         }
         for (_, bucket) in &buckets {
-            // Load the bucket into the CPU cache. Four entries share a cache line, so reading every fourth entry is enough.
+            // Load the bucket into the CPU cache. Four entries share a cache line, so reading every fourth
+            // entry is enough.
             for (hash, _) in bucket.iter().step_by(4) {
                 black_box(*hash);
             }
@@ -149,8 +153,8 @@ impl Resources {
         }
     }
 
-    /// Returns `Ok` with the position of the name, or `Err` with the position at which to insert it. `None` if there are no
-    /// buckets yet.
+    /// Returns `Ok` with the position of the name, or `Err` with the position at which to insert it. `None`
+    /// if there are no buckets yet.
     fn search(&self, hash: u64, name: &ResourceName) -> Option<Result<ResourcePosition, ResourcePosition>> {
         let bucket = bucket_of(hash, self.buckets.len())?;
         let compare = |(other, state): &(u64, Shared<ResourceState>)| {
@@ -165,7 +169,8 @@ impl Resources {
         let old_count = self.buckets.len();
         let new_index = old_count;
         let mut bucket = Bucket::new();
-        // All hashes that belong in the new bucket are in one old bucket. `new_index` is itself such a hash, so it leads there.
+        // All hashes that belong in the new bucket are in one old bucket. `new_index` is itself such a hash,
+        // so it leads there.
         if let Some(split) = bucket_of(new_index as u64, old_count) {
             let must_move = |(hash, _): &mut (u64, _)| bucket_of(*hash, old_count + 1) == Some(new_index);
             bucket.extend(Arc::make_mut(&mut self.buckets[split]).extract_if(.., must_move));
@@ -174,7 +179,8 @@ impl Resources {
     }
 }
 
-/// Compares only the resources. Equal tables may be divided into buckets differently, depending on their history.
+/// Compares only the resources. Equal tables may be divided into buckets differently, depending on their
+/// history.
 impl PartialEq for Resources {
     fn eq(&self, other: &Self) -> bool {
         self.names == other.names && self.iter().eq(other.iter())

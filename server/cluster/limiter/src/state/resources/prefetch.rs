@@ -1,9 +1,9 @@
 //! Prefetches the state that a batch of commands will read into the CPU cache.
 //!
-//! With many resources, each command usually touches a resource that is not cached. It would stall on the bucket, then on the
-//! state, then on the definition and the counters. A CPU can overlap many reads if they are independent. So before a batch is
-//! applied, each of these steps is read for all its commands together. The values are discarded, so a field is
-//! read only for the cache line that it lies in.
+//! With many resources, each command usually touches a resource that is not cached. It would stall on the
+//! bucket, then on the state, then on the definition and the counters. A CPU can overlap many reads if they
+//! are independent. So before a batch is applied, each of these steps is read for all its commands together.
+//! The values are discarded, so a field is read only for the cache line that it lies in.
 //!
 //! Without this, a permit takes about a third longer with 100,000 resources.
 
@@ -16,8 +16,8 @@ use crate::{
     state::{Counters, ResourceState, Resources},
 };
 
-/// The number of commands that are prefetched together: enough for the reads to overlap, few enough that the memory is still
-/// cached when the commands are applied.
+/// The number of commands that are prefetched together: enough for the reads to overlap, few enough that the
+/// memory is still cached when the commands are applied.
 pub const READ_AHEAD: usize = 64;
 
 /// Up to this many resources fit in the CPU cache, so prefetching them would only waste time.
@@ -40,8 +40,8 @@ impl Resources {
         self.run_steps(names, [read_state, read_name, read_settleable]);
     }
 
-    /// Runs the prefetch `steps` on the named resources. Each step runs for all resources before the next step begins, so that
-    /// their memory reads overlap.
+    /// Runs the prefetch `steps` on the named resources. Each step runs for all resources before the next
+    /// step begins, so that their memory reads overlap.
     fn run_steps<'a, const N: usize>(
         &self,
         names: impl Iterator<Item = &'a ResourceName>,

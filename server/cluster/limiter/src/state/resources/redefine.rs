@@ -1,8 +1,9 @@
 //! Changes the definition of a resource, and carries the state of its limits over.
 //!
-//! An edit must not refill a limit, because the vendor still counts the earlier calls. So each new limit inherits the *use* (the
-//! consumed amount) of its *predecessor*, the matching limit in the old definition. `update` calls `redefine`, which finds the
-//! predecessors and calls `redefine_from` to replace the definition. `carry_over.rs` converts the counters.
+//! An edit must not refill a limit, because the vendor still counts the earlier calls. So each new limit
+//! inherits the *use* (the consumed amount) of its *predecessor*, the matching limit in the old definition.
+//! `update` calls `redefine`, which finds the predecessors and calls `redefine_from` to replace the
+//! definition. `carry_over.rs` converts the counters.
 //!
 //! A limit stays tightened unless the edit
 //! changes it.
@@ -19,8 +20,8 @@ use crate::{
 };
 
 impl ResourceState {
-    /// Applies an operator's edit. It calls `redefine`, and from log version 5 on also debits new or changed limits with the use
-    /// of the limits that they replace.
+    /// Applies an operator's edit. It calls `redefine`, and from log version 5 on also debits new or changed
+    /// limits with the use of the limits that they replace.
     pub(crate) fn update(
         &mut self,
         definition: Resource,
@@ -29,7 +30,8 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        // Take the use by programs outside Tollgate out of the counters during the edit, so that it stays refundable.
+        // Take the use by programs outside Tollgate out of the counters during the edit, so that it stays
+        // refundable.
         let by_others = self.set_aside_use_by_others(&definition, now);
         let old_uses = self.past_uses();
         let predecessors = self.written_definition().compatible_predecessors(&definition);
@@ -40,11 +42,12 @@ impl ResourceState {
         self.restore_use_by_others(by_others, now);
     }
 
-    /// Replaces the definition. A limit that stays, even under a new name, keeps its state and is never refilled. The caller has
-    /// checked that it keeps its kind. A limit that was lowered to the vendor's reported amount stays lowered if its definition
-    /// is unchanged.
+    /// Replaces the definition. A limit that stays, even under a new name, keeps its state and is never
+    /// refilled. The caller has checked that it keeps its kind. A limit that was lowered to the vendor's
+    /// reported amount stays lowered if its definition is unchanged.
     ///
-    /// The time taken is proportional to the counters of the changed limits and, if a disabled key is removed, to the leases.
+    /// The time taken is proportional to the counters of the changed limits and, if a disabled key is
+    /// removed, to the leases.
     pub(crate) fn redefine(
         &mut self,
         definition: Resource,
@@ -65,8 +68,9 @@ impl ResourceState {
         }
     }
 
-    /// For each limit of `definition`, the position of its predecessor. The oldest log versions match limits only by name. Later
-    /// versions also follow renames, and the newest also match concurrency limits that count the same calls.
+    /// For each limit of `definition`, the position of its predecessor. The oldest log versions match limits
+    /// only by name. Later versions also follow renames, and the newest also match concurrency limits that
+    /// count the same calls.
     fn match_limits(&self, definition: &Resource, version: LogVersion) -> Vec<Option<usize>> {
         if version >= LogVersion::EDITS_PRESERVE_USAGE {
             self.written_definition().compatible_predecessors(definition)
@@ -77,8 +81,8 @@ impl ResourceState {
         }
     }
 
-    /// The new position and the use of each window that `definition` changes to open with the first request. Converting such a
-    /// window may lose some of its use.
+    /// The new position and the use of each window that `definition` changes to open with the first request.
+    /// Converting such a window may lose some of its use.
     fn use_of_reanchored_windows(
         &self,
         definition: &Resource,
@@ -97,7 +101,8 @@ impl ResourceState {
         uses
     }
 
-    /// Replaces the definition. For each new limit, `predecessors` holds the position of the old limit whose state it inherits.
+    /// Replaces the definition. For each new limit, `predecessors` holds the position of the old limit whose
+    /// state it inherits.
     pub(in crate::state) fn redefine_from(
         &mut self,
         predecessors: &[Option<usize>],
@@ -129,7 +134,8 @@ impl ResourceState {
         self.drop_state_of_removed_keys(&old, &new, permits, now);
     }
 
-    /// Drops the pauses and states of the keys that `new` removes. A disabled key stays disabled while live permits use it.
+    /// Drops the pauses and states of the keys that `new` removes. A disabled key stays disabled while live
+    /// permits use it.
     fn drop_state_of_removed_keys(&mut self, old: &Resource, new: &Resource, permits: &Permits, now: Stamp) {
         let ResourceState { availability, leased, .. } = self;
         if let Some(availability) = availability.get_mut() {
@@ -141,7 +147,8 @@ impl ResourceState {
         }
     }
 
-    /// A copy of `new` in which each unchanged limit stays lowered to the amount that the vendor has reported.
+    /// A copy of `new` in which each unchanged limit stays lowered to the amount that the vendor has
+    /// reported.
     fn with_tightened_amounts(
         &self,
         old: &Resource,
@@ -159,7 +166,8 @@ impl ResourceState {
         effective
     }
 
-    /// Drops the state that was learned from the vendor's responses and does not apply to the definition `new`.
+    /// Drops the state that was learned from the vendor's responses and does not apply to the definition
+    /// `new`.
     fn drop_obsolete_feedback(
         &mut self,
         old: &Resource,

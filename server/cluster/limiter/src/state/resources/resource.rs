@@ -1,5 +1,5 @@
-//! The state of a resource. `limits/limit.rs` has the state of its limits. `redefine.rs` and `vendor_figures/tighten.rs`
-//! change its definition.
+//! The state of a resource. `limits/limit.rs` has the state of its limits. `redefine.rs` and
+//! `vendor_figures/tighten.rs` change its definition.
 //!
 //! Besides the limits, `availability` and `conditions` can block a key or the whole resource.
 //! [`ResourceState::gate`] combines these two. It leaves out `restrictions`, which concern groups of calls.
@@ -19,19 +19,19 @@ use crate::{
     },
 };
 
-/// The maximum number of resources, chosen so that every node can hold them and their counters in memory. Documented in the
-/// public API.
+/// The maximum number of resources, chosen so that every node can hold them and their counters in memory.
+/// Documented in the public API.
 pub const MAX_RESOURCES: usize = 100_000;
 
-/// The maximum number of permits without slots that a resource keeps so that a release can correct their cost. The oldest is
-/// evicted first. Documented in the public API.
+/// The maximum number of permits without slots that a resource keeps so that a release can correct their
+/// cost. The oldest is evicted first. Documented in the public API.
 pub(crate) const MAX_SETTLEABLE: usize = 100_000;
 
 /// One resource: its definition, counters, permits and vendor health.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ResourceState {
-    /// The definition by which permits are granted. It equals `written_definition()`, except for limits that are *tightened*:
-    /// lowered to the amounts that the vendor reports.
+    /// The definition by which permits are granted. It equals `written_definition()`, except for limits that
+    /// are *tightened*: lowered to the amounts that the vendor reports.
     #[n(0)]
     pub effective: Shared<Resource>,
     /// The revision number of the definition.
@@ -46,14 +46,16 @@ pub(crate) struct ResourceState {
     /// Permits without slots whose cost a release can still correct, each with the deadline for that.
     #[n(4)]
     pub settleable: CowMap<PermitId, ClusterTime>,
-    /// The last id that was assigned to a limit or to a budget's share. Ids are never reused, even after a redefinition.
+    /// The last id that was assigned to a limit or to a budget's share. Ids are never reused, even after a
+    /// redefinition.
     #[n(5)]
     pub(in crate::state) last_assigned_id: u64,
-    /// Pauses and key states that operators and the vendor have set. They are stored outside the definition so that they survive
-    /// a redefinition.
+    /// Pauses and key states that operators and the vendor have set. They are stored outside the definition
+    /// so that they survive a redefinition.
     #[cbor(n(6), default)]
     pub availability: LazyDefault<Availability>,
-    /// Calls whose result identical requests share, and the cached results; they survive a change of the definition.
+    /// Calls whose result identical requests share, and the cached results; they survive a change of the
+    /// definition.
     #[cbor(n(10), skip_if = "Coalesced::is_empty")]
     pub coalesced: LazyDefault<Coalesced>,
     /// The health of the vendor: circuit breakers and reduced rates.
@@ -62,41 +64,46 @@ pub(crate) struct ResourceState {
     /// The definition as its owner wrote it. `None` while it equals `effective`.
     #[n(12)]
     pub written_if_tightened: Option<Shared<Resource>>,
-    /// The id of the last permit that was granted before an operator last defined or resumed the resource. For permits up to this
-    /// id, the limiter ignores the limit sizes and remaining quotas in vendor responses, so that old responses cannot undo the
-    /// operator's change.
+    /// The id of the last permit that was granted before an operator last defined or resumed the resource.
+    /// For permits up to this id, the limiter ignores the limit sizes and remaining quotas in vendor
+    /// responses, so that old responses cannot undo the operator's change.
     #[cbor(n(13), default)]
     pub ignore_reports_until: u64,
-    /// The key, operation, consumer and subject of recently released permits. Kept only if the resource has keys.
+    /// The key, operation, consumer and subject of recently released permits. Kept only if the resource has
+    /// keys.
     #[cbor(n(14), default, skip_if = "ReleasedCalls::is_empty")]
     pub released: LazyDefault<ReleasedCalls>,
-    /// The team whose request most recently added a counter. The memory of all the resource's counters counts against this team's
-    /// quota.
+    /// The team whose request most recently added a counter. The memory of all the resource's counters counts
+    /// against this team's quota.
     #[n(15)]
     pub memory_charged_to: Option<TokenId>,
     /// The team of the client that created the resource.
     #[n(16)]
     pub created_by: Option<TokenId>,
-    /// The paused or slowed groups of calls before log version 6, kept for replaying old entries. See `restrictions`.
+    /// The paused or slowed groups of calls before log version 6, kept for replaying old entries. See
+    /// `restrictions`.
     #[cbor(n(17), default, skip_if = "RefusedScopes::is_default")]
     pub legacy_refused: LazyDefault<RefusedScopes>,
     /// When a client last returned a permit that had become too old to use.
     #[n(18)]
     pub late_at: Option<ClusterTime>,
-    /// A score of how slow clients are to use their permits. It rises when a permit is returned too old to use, and falls with
-    /// each answered call. While it is high, window limits count calls from their end, because they may have arrived late.
+    /// A score of how slow clients are to use their permits. It rises when a permit is returned too old to
+    /// use, and falls with each answered call. While it is high, window limits count calls from their end,
+    /// because they may have arrived late.
     #[cbor(n(24), default, skip_if = "crate::model::is_zero")]
     pub late_calls: u32,
     /// Set if the resource is an instance of a template.
     #[n(19)]
     pub instance: Option<Instance>,
-    /// Removed or shortened rate limits whose use has not expired. If a later edit restores such a limit, the use counts again.
+    /// Removed or shortened rate limits whose use has not expired. If a later edit restores such a limit, the
+    /// use counts again.
     #[cbor(n(20), default, skip_if = "Vec::is_empty")]
     pub(in crate::state) dropped_limits: Vec<PastUse>,
     /// How long the calls with slots take.
     #[cbor(n(21), default, skip_if = "Durations::is_empty")]
     pub durations: LazyDefault<Durations>,
-    /// The permits whose call got no response and may still be running, so that their slots stay taken. Sorted by call id.
+    /// The permits whose call got no response and may still be running, so that their slots stay taken.
+    /// Sorted by call id.
     #[cbor(n(22), default, skip_if = "has_no_unanswered")]
     pub unanswered: CowMap<(CallId, PermitId), ()>,
     /// The groups of calls that wait or are slowed.
@@ -178,7 +185,8 @@ impl ResourceState {
         self.written_if_tightened.is_some()
     }
 
-    /// A copy without permits: the definition, the counters, pauses and key states, coalesced calls and the vendor's health.
+    /// A copy without permits: the definition, the counters, pauses and key states, coalesced calls and the
+    /// vendor's health.
     pub(crate) fn without_permits(&self) -> ResourceState {
         ResourceState {
             effective: self.effective.clone(),
@@ -213,13 +221,15 @@ impl ResourceState {
         self.widened.filter(|widened| now < widened.until)
     }
 
-    /// Identifies the latest edit and resume, so that a restriction which was proposed before either can be ignored.
+    /// Identifies the latest edit and resume, so that a restriction which was proposed before either can be
+    /// ignored.
     pub(crate) fn epoch(&self) -> Epoch {
         Epoch { generation: self.generation, resumes: self.restrictions.resumes() }
     }
 
-    /// Ends the pauses of the key, or of the whole resource if `key` is empty, and forgets the vendor's responses to permits up
-    /// to `last_granted`. With `all_keys`, the vendor's pauses and reduced rates end for every key. Returns the closed circuits.
+    /// Ends the pauses of the key, or of the whole resource if `key` is empty, and forgets the vendor's
+    /// responses to permits up to `last_granted`. With `all_keys`, the vendor's pauses and reduced rates end
+    /// for every key. Returns the closed circuits.
     pub(crate) fn resume(
         &mut self,
         key: &Label,
@@ -231,7 +241,8 @@ impl ResourceState {
         let is_affected = |other: &Label| all_keys || other == key;
         let closed = self.conditions.forget(&self.effective.name, is_affected, last_granted, now.cluster);
         self.resume_call_groups(key, is_affected, last_granted, version);
-        // Discard what the vendor has reported about the limits. `restore_written_limits` also restores their defined sizes.
+        // Discard what the vendor has reported about the limits. `restore_written_limits` also restores their
+        // defined sizes.
         if key.is_empty() {
             self.restore_written_limits(last_granted, now);
         } else {
@@ -244,7 +255,8 @@ impl ResourceState {
         closed
     }
 
-    /// Clears the paused or slowed groups of calls of the affected keys, in each table that exists under this log version.
+    /// Clears the paused or slowed groups of calls of the affected keys, in each table that exists under this
+    /// log version.
     fn resume_call_groups(
         &mut self,
         key: &Label,
@@ -264,9 +276,9 @@ impl ResourceState {
         }
     }
 
-    /// Whether permits can be granted for the key now, given its state, pauses, circuit breakers and reduced rates. If several of
-    /// these block the key, returns the block that ends last, and prefers a pause on a tie. Pass an empty key for a resource
-    /// without keys.
+    /// Whether permits can be granted for the key now, given its state, pauses, circuit breakers and reduced
+    /// rates. If several of these block the key, returns the block that ends last, and prefers a pause on a
+    /// tie. Pass an empty key for a resource without keys.
     pub(crate) fn gate(&self, key: &Label, now: ClusterTime) -> Gate {
         let by_state_and_pauses = self.availability.gate(key, now);
         match self.conditions.obstruction(&self.effective, key, now) {
@@ -324,7 +336,8 @@ pub(in crate::state) mod tests {
         let next_five_fields = (&state.availability, (), (), (), &state.coalesced);
         let mut bytes = minicbor::to_vec(first_six_fields).unwrap();
         assert_eq!(bytes[0], 0x86, "an array of six");
-        // Change the CBOR header to an array of eleven, and append the five other fields without their own header.
+        // Change the CBOR header to an array of eleven, and append the five other fields without their own
+        // header.
         bytes[0] = 0x8b;
         bytes.extend_from_slice(&minicbor::to_vec(next_five_fields).unwrap()[1..]);
         assert_eq!(minicbor::decode::<ResourceState>(&bytes).unwrap(), state);

@@ -1,6 +1,7 @@
 //! A restore in progress: the part of the backup that has arrived, decoded and ready to become the state.
 //!
-//! The backup file arrives in pieces through the Raft log. It consists of a header record (`Head`) and one record per resource.
+//! The backup file arrives in pieces through the Raft log. It consists of a header record (`Head`) and one
+//! record per resource.
 
 pub(super) mod unknown_use;
 
@@ -14,7 +15,8 @@ use crate::{
 
 const PAUSE_REASON: &str = "restored from a backup: later use is unknown";
 
-/// The state of a backup restore, in progress or finished. Each variant has the id that the client chose for the restore.
+/// The state of a backup restore, in progress or finished. Each variant has the id that the client chose for
+/// the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Restore {
     #[n(0)]
@@ -27,11 +29,12 @@ pub(crate) enum Restore {
 /// The pieces of the backup file that have arrived so far.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Staging {
-    /// When the first piece of the backup file arrived. The restore assumes that the cluster which wrote the backup had stopped
-    /// granting permits by then.
+    /// When the first piece of the backup file arrived. The restore assumes that the cluster which wrote the
+    /// backup had stopped granting permits by then.
     #[n(0)]
     pub began: Stamp,
-    /// Whether to allow for calls that were granted after the backup, by debiting limits or pausing resources.
+    /// Whether to allow for calls that were granted after the backup, by debiting limits or pausing
+    /// resources.
     #[n(1)]
     allows_for_later_use: bool,
     /// The number of bytes of the file received so far.
@@ -44,8 +47,8 @@ pub(crate) struct Staging {
     head: Option<Shared<Head>>,
     #[n(5)]
     pub resources: Resources,
-    /// The old cluster may have granted calls after the backup that the restore could not debit. This is how long those calls may
-    /// still count against a limit, measured from the start of the restore.
+    /// The old cluster may have granted calls after the backup that the restore could not debit. This is how
+    /// long those calls may still count against a limit, measured from the start of the restore.
     #[n(6)]
     pub use_unknown_for: Nanos,
     /// The number of limits that were debited for calls which may be missing from the backup.
@@ -67,7 +70,8 @@ impl Staging {
         }
     }
 
-    /// Appends `bytes`, and decodes every record that is now complete. `version` is the cluster's log version.
+    /// Appends `bytes`, and decodes every record that is now complete. `version` is the cluster's log
+    /// version.
     pub(crate) fn read(&mut self, bytes: &[u8], version: LogVersion) -> Result<(), Unusable> {
         let mut unread: Vec<u8> = std::mem::take(&mut **self.unread);
         unread.extend_from_slice(bytes);
@@ -90,8 +94,8 @@ impl Staging {
         self.head.take_if(|head| resources >= head.resources)
     }
 
-    /// Estimates the cluster time that the old cluster would have reached when the restore began. It adds the elapsed wall-clock
-    /// time to the cluster time in the backup.
+    /// Estimates the cluster time that the old cluster would have reached when the restore began. It adds the
+    /// elapsed wall-clock time to the cluster time in the backup.
     pub(crate) fn old_cluster_time(&self, head: &Head) -> ClusterTime {
         head.now.cluster + Nanos(self.began.wall.0.abs_diff(head.now.wall.0))
     }
@@ -113,7 +117,8 @@ impl Staging {
         if !state.is_consistent() {
             return Err(Unusable::damaged("the counters of a resource are not those of its limits"));
         }
-        // The restored counters hold times of the old cluster, so `now` must not lie behind either cluster's clock.
+        // The restored counters hold times of the old cluster, so `now` must not lie behind either cluster's
+        // clock.
         let old_cluster_now = self.old_cluster_time(head);
         let now = Stamp { cluster: old_cluster_now.max(self.began.cluster), wall: self.began.wall };
         if version >= LogVersion::CONTROLLER_RESTRICTS {
@@ -124,7 +129,8 @@ impl Staging {
         let unknown_for = self.account_for_later_use(&mut state, head, version, now);
         self.use_unknown_for = self.use_unknown_for.max(unknown_for);
 
-        // If this cluster's clock is ahead of the old cluster's, shift the stored pauses so that they keep their remaining time.
+        // If this cluster's clock is ahead of the old cluster's, shift the stored pauses so that they keep
+        // their remaining time.
         state.availability.postpone_pauses(self.began.cluster.since(old_cluster_now));
         // Pause the resource until the calls that could not be debited no longer count.
         if self.allows_for_later_use && !unknown_for.is_zero() {
@@ -136,8 +142,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Debits the calls that the old cluster may have granted after the backup, where their number has a bound. Returns how long
-    /// the calls that were not debited may still count against a limit.
+    /// Debits the calls that the old cluster may have granted after the backup, where their number has a
+    /// bound. Returns how long the calls that were not debited may still count against a limit.
     fn account_for_later_use(
         &mut self,
         state: &mut ResourceState,

@@ -1,5 +1,5 @@
-//! Coalesced calls of one resource ("single flight"): calls in flight whose result other requests wait for, and the results
-//! that are cached.
+//! Coalesced calls of one resource ("single flight"): calls in flight whose result other requests wait for,
+//! and the results that are cached.
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
@@ -8,14 +8,15 @@ use crate::{
     state::{CowMap, StaticDefault},
 };
 
-/// The maximum number of coalesced calls (calls whose result identical requests share) in flight per resource. Documented in the
-/// public API.
+/// The maximum number of coalesced calls (calls whose result identical requests share) in flight per
+/// resource. Documented in the public API.
 pub(crate) const MAX_CALLS: usize = 10_000;
 
 /// The maximum number of cached results per resource. Documented in the public API.
 const MAX_RESULTS: usize = 10_000;
 
-/// The maximum size of a resource's cached results, as measured by [`CachedResult::weight`]. Documented in the public API.
+/// The maximum size of a resource's cached results, as measured by [`CachedResult::weight`]. Documented in
+/// the public API.
 const MAX_BYTES: u64 = 16 << 20;
 
 /// Calls in flight and cached results, by coalesce key.
@@ -35,8 +36,8 @@ pub(crate) struct CallInFlight {
     /// The permit of the request that makes the call.
     #[n(0)]
     pub permit: PermitId,
-    /// When another request may take over the call. Stored here so that it does not depend on when the permit's record is
-    /// removed.
+    /// When another request may take over the call. Stored here so that it does not depend on when the
+    /// permit's record is removed.
     #[n(1)]
     pub free_at: ClusterTime,
     /// The call's coalesce key was invalidated after the call began, so the call's result will not be cached.
@@ -60,7 +61,8 @@ pub(crate) struct CachedResult {
 }
 
 impl CachedResult {
-    /// The approximate memory use of the cached result: its bytes, two copies of its coalesce key, and the overhead of an entry.
+    /// The approximate memory use of the cached result: its bytes, two copies of its coalesce key, and the
+    /// overhead of an entry.
     pub(crate) fn weight(&self, key: &CoalesceKey) -> u64 {
         const ENTRY_OVERHEAD: usize = 200;
         (self.bytes.as_slice().len() + 2 * key.as_str().len() + ENTRY_OVERHEAD) as u64
@@ -94,7 +96,8 @@ impl Coalesced {
         self.calls.insert(key, CallInFlight { permit, free_at, is_outdated: false });
     }
 
-    /// Postpones the time at which another request may take over the call, after `permit` has renewed its lease.
+    /// Postpones the time at which another request may take over the call, after `permit` has renewed its
+    /// lease.
     pub(crate) fn extend(&mut self, key: &CoalesceKey, permit: PermitId, free_at: ClusterTime) {
         if let Some(call) = self.calls.get_mut(key).filter(|call| call.permit == permit) {
             call.free_at = free_at;
@@ -119,8 +122,8 @@ impl Coalesced {
         }
     }
 
-    /// Marks the calls in flight whose coalesce keys start with `prefix` as outdated. Returns the coalesce keys of the cached
-    /// results with that prefix.
+    /// Marks the calls in flight whose coalesce keys start with `prefix` as outdated. Returns the coalesce
+    /// keys of the cached results with that prefix.
     pub(crate) fn mark_outdated_with_prefix(&mut self, prefix: &CoalesceKey) -> Vec<CoalesceKey> {
         for key in keys_under(&self.calls, prefix) {
             if let Some(call) = self.calls.get_mut(&key) {
@@ -153,7 +156,8 @@ impl Coalesced {
         Some(cached)
     }
 
-    /// If the cache is over its bounds, returns the coalesce key to evict: that of the result that expires first.
+    /// If the cache is over its bounds, returns the coalesce key to evict: that of the result that expires
+    /// first.
     pub(crate) fn next_to_evict(&self) -> Option<CoalesceKey> {
         if self.results.len() <= MAX_RESULTS && self.bytes <= MAX_BYTES {
             return None;

@@ -1,12 +1,14 @@
-//! Tracks when each cache key prefix was last invalidated, and which prefixes have a write in flight. One table serves all
-//! resources.
+//! Tracks when each cache key prefix was last invalidated, and which prefixes have a write in flight. One
+//! table serves all resources.
 //!
-//! Proxies cache the vendor's responses, and use `validity` to learn which are still fresh. A *write* is a call that changes the
-//! vendor's data, and it invalidates the cache keys with certain prefixes. Each invalidation gets the next *cache version*. A
-//! response is stale if it was fetched at a version before the last invalidation of one of its prefixes.
+//! Proxies cache the vendor's responses, and use `validity` to learn which are still fresh. A *write* is a
+//! call that changes the vendor's data, and it invalidates the cache keys with certain prefixes. Each
+//! invalidation gets the next *cache version*. A response is stale if it was fetched at a version before the
+//! last invalidation of one of its prefixes.
 //!
-//! **Invariant:** losing information here can only make more responses stale, never fewer. Prefixes are stored as hashes, so a
-//! collision causes a cache miss. When old invalidations are evicted, all responses that predate them become stale.
+//! **Invariant:** losing information here can only make more responses stale, never fewer. Prefixes are
+//! stored as hashes, so a collision causes a cache miss. When old invalidations are evicted, all responses
+//! that predate them become stale.
 
 use minicbor::{Decode, Encode};
 
@@ -15,12 +17,12 @@ use crate::{
     state::CowMap,
 };
 
-/// The maximum number of invalidated cache key prefixes in each of the two tables (generations), the recent and the older one.
-/// Documented in the public API.
+/// The maximum number of invalidated cache key prefixes in each of the two tables (generations), the recent
+/// and the older one. Documented in the public API.
 const GENERATION_MAX: usize = 100_000;
 
-/// The maximum number of cache key prefixes for which a write request to the vendor is in flight. A write beyond that suspends
-/// the cache of its whole resource.
+/// The maximum number of cache key prefixes for which a write request to the vendor is in flight. A write
+/// beyond that suspends the cache of its whole resource.
 const IN_FLIGHT_MAX: usize = 100_000;
 
 /// The maximum number of expired entries that each insertion into `in_flight` removes.
@@ -31,7 +33,8 @@ pub(crate) type PrefixHash = u64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Invalidations {
-    /// A random id of this sequence of cache versions, so that versions from another cluster are not mistaken for them.
+    /// A random id of this sequence of cache versions, so that versions from another cluster are not mistaken
+    /// for them.
     #[n(0)]
     epoch: u64,
     /// The cache version, which increases with each invalidation.
@@ -39,7 +42,8 @@ pub(crate) struct Invalidations {
     version: u64,
     #[n(2)]
     watches: CowMap<ResourceName, Watch>,
-    /// The latest invalidations. When this table is full, it replaces `older`, whose entries are thereby evicted.
+    /// The latest invalidations. When this table is full, it replaces `older`, whose entries are thereby
+    /// evicted.
     #[n(3)]
     recent: Generation,
     #[n(4)]
@@ -55,8 +59,8 @@ pub(crate) struct Invalidations {
 /// Records that at least one proxy caches the responses of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Watch {
-    /// The cache version at the time when a proxy first declared that it caches the resource. Before that, proxies did not report
-    /// calls that change the vendor's data.
+    /// The cache version at the time when a proxy first declared that it caches the resource. Before that,
+    /// proxies did not report calls that change the vendor's data.
     #[n(0)]
     since_version: u64,
     /// The resource's cache must not be used before this time, because unrecorded writes may be in flight.
@@ -68,7 +72,8 @@ struct Watch {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 struct Generation {
-    /// The cache version at the time when this table was created. The table holds only invalidations with later versions.
+    /// The cache version at the time when this table was created. The table holds only invalidations with
+    /// later versions.
     #[n(0)]
     since_version: u64,
     #[n(1)]
@@ -117,8 +122,8 @@ impl Invalidations {
         self.recent.version_by_prefix.insert(prefix, self.version);
     }
 
-    /// Records that the vendor may apply a write request at any time up to `until`. Replaces any earlier report of the same
-    /// write.
+    /// Records that the vendor may apply a write request at any time up to `until`. Replaces any earlier
+    /// report of the same write.
     pub fn set_in_flight(
         &mut self,
         resource: &ResourceName,
@@ -141,7 +146,8 @@ impl Invalidations {
         }
     }
 
-    /// Which cached responses are valid for a cache key that has these prefixes. `None` if no proxy caches the resource.
+    /// Which cached responses are valid for a cache key that has these prefixes. `None` if no proxy caches
+    /// the resource.
     pub fn validity(
         &self,
         resource: &ResourceName,
@@ -149,7 +155,8 @@ impl Invalidations {
         now: ClusterTime,
     ) -> Option<CacheValidity> {
         let watch = self.live_watch(resource, now)?;
-        // Invalidations from before the watch were never reported, and those from before `older` have been evicted.
+        // Invalidations from before the watch were never reported, and those from before `older` have been
+        // evicted.
         let mut oldest_valid_version = watch.since_version.max(self.older.since_version);
         let mut usable_from = watch.usable_from;
         for prefix in prefixes {

@@ -11,12 +11,12 @@ use crate::{
 /// The maximum number of cached results across all resources. Documented in the public API.
 const MAX_RESULTS: usize = 100_000;
 
-/// The maximum size of the cached results across all resources, as measured by [`crate::state::CachedResult::weight`].
-/// Documented in the public API.
+/// The maximum size of the cached results across all resources, as measured by
+/// [`crate::state::CachedResult::weight`]. Documented in the public API.
 pub(crate) const MAX_RESULT_BYTES: u64 = 64 << 20;
 
-/// Each cached result counts as at least this many bytes against its team's quota. The quota of bytes therefore also bounds the
-/// number of results.
+/// Each cached result counts as at least this many bytes against its team's quota. The quota of bytes
+/// therefore also bounds the number of results.
 const WEIGHT_MIN: u64 = MAX_RESULT_BYTES / MAX_RESULTS as u64;
 
 /// The index key of a cached result, which sorts by expiry.

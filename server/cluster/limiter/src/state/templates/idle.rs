@@ -1,7 +1,7 @@
 //! Decides whether an idle instance can be removed to save memory.
 //!
-//! The next
-//! request would create the instance again, so removing it is safe only if a new instance would behave in the same way.
+//! The next request would create the instance again, so removing it is safe only if a new instance would
+//! behave in the same way.
 
 use crate::{
     counter::{CounterParams, RateCounter},
@@ -15,7 +15,8 @@ impl ResourceState {
         self.leased.len() > 0 || self.settleable.len() > 0
     }
 
-    /// A lower bound on the time until no counter holds any past call. Zero only if all counters already equal new counters.
+    /// A lower bound on the time until no counter holds any past call. Zero only if all counters already
+    /// equal new counters.
     pub(crate) fn in_use_for(&self, now: Stamp) -> Nanos {
         let mut longest = Nanos::ZERO;
         for (index, limit) in self.limits.iter().enumerate() {
@@ -29,9 +30,11 @@ impl ResourceState {
         longest
     }
 
-    /// Whether this instance has no counted calls, permits, shared results, pauses of its own or vendor feedback left.
+    /// Whether this instance has no counted calls, permits, shared results, pauses of its own or vendor
+    /// feedback left.
     ///
-    /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance would copy that debit.
+    /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance
+    /// would copy that debit.
     pub(crate) fn equals_new_instance(&self, template: &ResourceState, now: Stamp) -> bool {
         let is_unused = self.in_use_for(now).is_zero() || crate::seeded_bug!("used-instance-is-removed");
         is_unused
@@ -49,8 +52,8 @@ impl ResourceState {
         self.availability.in_force(now) == template.availability.of_instance().in_force(now)
     }
 
-    /// Whether all effects of the vendor's earlier responses have ended: blocks, tightened limits, open circuits and reduced
-    /// rates.
+    /// Whether all effects of the vendor's earlier responses have ended: blocks, tightened limits, open
+    /// circuits and reduced rates.
     fn has_forgotten_feedback(&self, now: ClusterTime) -> bool {
         self.limits.iter().all(|limit| has_recovered(limit, now))
             && !self.has_tightened_limits()
@@ -76,7 +79,8 @@ fn limit_in_use_for(limit: &LimitState, params: CounterParams, now: Stamp) -> Na
         }
     };
 
-    // A budget's share of a bucket refills more slowly than the bucket, so it can be in use while the bucket is full.
+    // A budget's share of a bucket refills more slowly than the bucket, so it can be in use while the bucket
+    // is full.
     for share in &limit.shares {
         if let Counters::Rate(use_of_ceiling) = &share.used {
             let ceiling = CounterParams { kind: &share.ceiling, ..params };

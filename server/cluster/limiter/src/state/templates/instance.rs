@@ -1,7 +1,8 @@
 //! An instance of a template: how it begins, and how it follows the changes of its template.
 //!
-//! A template has counters and pauses like any resource, and a new instance is a copy of them. So whatever a restore debits from
-//! the template, and any pause of the template, also covers instances that are created later.
+//! A template has counters and pauses like any resource, and a new instance is a copy of them. So whatever a
+//! restore debits from the template, and any pause of the template, also covers instances that are created
+//! later.
 //!
 //! A template can have
 //! many instances, so its changes are queued, and each instance follows them later.
@@ -16,7 +17,8 @@ use crate::{
     state::{Availability, LazyDefault, Permits, ResourceState, Shared},
 };
 
-/// The longest time by which an instance's known use postpones its check for removal. A refund can end the use early.
+/// The longest time by which an instance's known use postpones its check for removal. A refund can end the
+/// use early.
 const KNOWN_USE_MAX: Nanos = Nanos::from_secs(3600);
 
 /// The state that only an instance has: its template, and the times that decide its removal.
@@ -42,7 +44,8 @@ impl Instance {
         Instance { template: template.name.clone(), followed, used_at: now, check_at }
     }
 
-    /// Schedules the next check for removal. `in_use_for` is a time for which the instance is known to stay in use.
+    /// Schedules the next check for removal. `in_use_for` is a time for which the instance is known to stay
+    /// in use.
     pub(crate) fn postpone_check(&mut self, rules: InstanceRules, in_use_for: Nanos, now: ClusterTime) {
         let in_use_for = in_use_for.min(KNOWN_USE_MAX);
         let idle_in = (self.used_at + rules.idle_timeout).since(now);
@@ -80,7 +83,8 @@ pub(crate) enum TemplateEvent {
     /// The template was created or updated, and now has this state.
     #[n(0)]
     Defined(#[n(0)] Shared<ResourceState>),
-    /// The template was deleted. Its instances move to this template with a shorter prefix, or else are deleted.
+    /// The template was deleted. Its instances move to this template with a shorter prefix, or else are
+    /// deleted.
     #[n(1)]
     Deleted(#[n(0)] Option<Shared<ResourceState>>),
     /// An operator took this action for the API key, or for the whole template if the key is empty.
@@ -120,8 +124,8 @@ impl ResourceState {
         }
     }
 
-    /// Turns this instance into a standalone resource. Resuming the template will no longer affect it, so an inherited pause is
-    /// kept only if it has an end time.
+    /// Turns this instance into a standalone resource. Resuming the template will no longer affect it, so an
+    /// inherited pause is kept only if it has an end time.
     pub(crate) fn leave_template(&mut self) {
         self.instance = None;
         if let Some(availability) = self.availability.get_mut() {
@@ -150,10 +154,11 @@ impl ResourceState {
         self.instance = Some(Instance::of(&template.effective, followed, now.cluster));
     }
 
-    /// Applies a template's change to this instance, if the change concerns it. Returns the circuits that close, or `None` if the
-    /// instance has lost its template and must be deleted.
+    /// Applies a template's change to this instance, if the change concerns it. Returns the circuits that
+    /// close, or `None` if the instance has lost its template and must be deleted.
     ///
-    /// `last_granted` is the newest permit so far. After a resume, the vendor's responses to permits up to that id are ignored.
+    /// `last_granted` is the newest permit so far. After a resume, the vendor's responses to permits up to
+    /// that id are ignored.
     pub(crate) fn apply_template_change(
         &mut self,
         change: &TemplateChange,
@@ -161,11 +166,13 @@ impl ResourceState {
         last_granted: PermitId,
         version: LogVersion,
     ) -> Option<Vec<CircuitChange>> {
-        // The change counts from its own time. Otherwise a bucket would refill at its old rate until the change reaches it.
+        // The change counts from its own time. Otherwise a bucket would refill at its old rate until the
+        // change reaches it.
         let now = change.at;
         let own_template = self.template()?;
         let is_own_template = *own_template == change.template;
-        // A new template with a longer prefix takes the instance over, as `hubspot/eu/*` does from `hubspot/*`.
+        // A new template with a longer prefix takes the instance over, as `hubspot/eu/*` does from
+        // `hubspot/*`.
         let is_more_specific = own_template.is_template_for(&change.template);
         let mut closed_circuits = Vec::new();
         match &change.event {

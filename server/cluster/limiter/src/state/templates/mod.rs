@@ -1,7 +1,8 @@
 //! Tracks templates and their instances.
 //!
-//! A template can have too many instances to update in one Raft log entry. So its changes are queued here, and the instances
-//! follow them over several entries, in name order. An index also schedules the checks that remove idle instances.
+//! A template can have too many instances to update in one Raft log entry. So its changes are queued here,
+//! and the instances follow them over several entries, in name order. An index also schedules the checks that
+//! remove idle instances.
 
 pub(super) mod idle;
 pub(super) mod instance;
@@ -92,7 +93,8 @@ impl Templates {
             None => self.changes.len(),
         };
         let pending = &self.changes[first_pending..];
-        // The iterator must not borrow `state`, so it needs a copy of the name. Skip the copy if no change is pending.
+        // The iterator must not borrow `state`, so it needs a copy of the name. Skip the copy if no change is
+        // pending.
         let name = (!pending.is_empty()).then(|| state.effective.name.clone());
         let concerns = move |change: &&TemplateChange| {
             name.as_ref().is_some_and(|name| change.template.is_template_for(name))
@@ -100,8 +102,9 @@ impl Templates {
         pending.iter().map(|change| &**change).filter(concerns)
     }
 
-    /// Where to continue applying the oldest pending change: returns its template, and the last name that was visited. At first
-    /// that name is the template's own, which sorts directly before the names of its instances.
+    /// Where to continue applying the oldest pending change: returns its template, and the last name that was
+    /// visited. At first that name is the template's own, which sorts directly before the names of its
+    /// instances.
     pub(crate) fn progress(&self) -> Option<(&ResourceName, &ResourceName)> {
         let template = &self.changes.first()?.template;
         Some((template, self.reached.as_ref().unwrap_or(template)))

@@ -1,4 +1,5 @@
-//! Saves the use of a rate limit before its definition changes, and debits that use from a limit of the new definition.
+//! Saves the use of a rate limit before its definition changes, and debits that use from a limit of the new
+//! definition.
 //!
 //! The vendor still counts the earlier calls, so a change must not refill a limit. `take_over.rs` and
 //! `resources/inherit_usage.rs` decide which old limit counts against which new limit.
@@ -37,7 +38,8 @@ impl PastUse {
 }
 
 impl ResourceState {
-    /// Stores the limits that a change has dropped, if their use has not expired. It counts again if such a limit comes back.
+    /// Stores the limits that a change has dropped, if their use has not expired. It counts again if such a
+    /// limit comes back.
     pub(in crate::state) fn remember_dropped_limits(
         &mut self,
         dropped: impl Iterator<Item = PastUse>,
@@ -62,8 +64,8 @@ impl ResourceState {
         Some(PastUse { limit, dispatch_tolerance, counters: counters.clone() })
     }
 
-    /// Raises the use of the limit at `limit_index` to the use that `past` has counted, but not above the limit's size. For
-    /// example, if `past` has counted 70 calls and the limit has counted 20, it debits 50.
+    /// Raises the use of the limit at `limit_index` to the use that `past` has counted, but not above the
+    /// limit's size. For example, if `past` has counted 70 calls and the limit has counted 20, it debits 50.
     pub(in crate::state) fn count_past_use(
         &mut self,
         limit_index: usize,
@@ -74,7 +76,8 @@ impl ResourceState {
         let limit = &self.effective.limits[limit_index];
         let Counters::Rate(counters) = &mut self.limits[limit_index].counters else { return };
         let params = counter_params_of(&self.effective, limit);
-        // A limit has one counter for each scope value, such as a key. The empty label stands for the whole resource.
+        // A limit has one counter for each scope value, such as a key. The empty label stands for the whole
+        // resource.
         let past_amounts = past
             .counters
             .iter()
@@ -95,8 +98,9 @@ impl ResourceState {
             let missing = used.min(limit.kind.amount()).saturating_sub(counted);
             if missing > 0 {
                 let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, now));
-                // An ordinary debit would start a first-request window now, although the start of the vendor's window is unknown.
-                // `debit_carried` avoids that. Log versions before 5 always made an ordinary debit.
+                // An ordinary debit would start a first-request window now, although the start of the
+                // vendor's window is unknown. `debit_carried` avoids that. Log versions before 5 always made
+                // an ordinary debit.
                 let supports_carried_use = version >= LogVersion::EDITS_PRESERVE_USAGE;
                 if supports_carried_use && counted == 0 {
                     counter.debit_carried(params, missing, now);

@@ -1,8 +1,10 @@
-//! Moves a resource to a definition that may have nothing in common with its old one: a changed template, an override, or
-//! another template. Unlike an update, this cannot be refused, and the old and the new limits may have different names and kinds.
+//! Moves a resource to a definition that may have nothing in common with its old one: a changed template, an
+//! override, or another template. Unlike an update, this cannot be refused, and the old and the new limits
+//! may have different names and kinds.
 //!
-//! **Invariant:** a rate limit of the new definition starts with at least the use that the old limits have counted for its calls,
-//! up to its amount. A limit that the new definition lacks is remembered while it is in use, because it may come back.
+//! **Invariant:** a rate limit of the new definition starts with at least the use that the old limits have
+//! counted for its calls, up to its amount. A limit that the new definition lacks is remembered while it is
+//! in use, because it may come back.
 //!
 //! *Use* is the amount of a limit that has been consumed.
 //! A new limit's *predecessor* is the old limit whose counters it inherits. A new limit
@@ -26,7 +28,8 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        // Take the use by programs outside Tollgate out of the counters during the change, so that it stays refundable.
+        // Take the use by programs outside Tollgate out of the counters during the change, so that it stays
+        // refundable.
         let by_others = self.set_aside_use_by_others(&definition, now);
         let old_uses = self.past_uses();
         let predecessors = self.predecessors_for_take_over(&definition, now);
@@ -52,8 +55,8 @@ impl ResourceState {
     /// For each limit of `definition`, the position of the old limit whose counters it inherits.
     fn predecessors_for_take_over(&self, definition: &Resource, now: Stamp) -> Vec<Option<usize>> {
         let mut predecessors = self.written_definition().compatible_predecessors(definition);
-        // If the resource is unused, give its changed limits new counters, so that it equals an instance that is created later.
-        // With inherited counters, an enlarged token bucket would not start full.
+        // If the resource is unused, give its changed limits new counters, so that it equals an instance that
+        // is created later. With inherited counters, an enlarged token bucket would not start full.
         if !self.has_permits() && self.in_use_for(now).is_zero() {
             for (limit, predecessor) in definition.limits.iter().zip(&mut predecessors) {
                 if let Some(old_index) = *predecessor
@@ -66,9 +69,11 @@ impl ResourceState {
         predecessors
     }
 
-    /// Debits each new or changed limit with the use of the old and the dropped limits that counted the same calls.
+    /// Debits each new or changed limit with the use of the old and the dropped limits that counted the same
+    /// calls.
     ///
-    /// `counts_against` compares the limits. If the old limit is replaced, it also accepts a shorter period and some other scopes.
+    /// `counts_against` compares the limits. If the old limit is replaced, it also accepts a shorter period
+    /// and some other scopes.
     fn debit_changed_limits(
         &mut self,
         old_uses: &[(usize, PastUse)],

@@ -1,8 +1,9 @@
 //! The amounts that a vendor has recently stated for one limit.
 //!
-//! A limit has one effective amount, but a vendor may state several. Two keys or users may be on different plans, and then the
-//! lowest amount applies. Two LLM models may have different limits, and then the highest applies, because the limit covers all
-//! models. The model with the lower limit is slowed down by the vendor's refusals.
+//! A limit has one effective amount, but a vendor may state several. Two keys or users may be on different
+//! plans, and then the lowest amount applies. Two LLM models may have different limits, and then the highest
+//! applies, because the limit covers all models. The model with the lower limit is slowed down by the
+//! vendor's refusals.
 
 use minicbor::{Decode, Encode};
 
@@ -11,7 +12,8 @@ use crate::model::{ClusterTime, Label, Nanos};
 /// An amount that the vendor stated for a limit expires if the vendor has not repeated it for this long.
 const COUNTS_FOR: Nanos = Nanos::from_secs(600);
 
-/// The maximum number of amounts stated by the vendor that are stored for one limit. The oldest is evicted first.
+/// The maximum number of amounts stated by the vendor that are stored for one limit. The oldest is evicted
+/// first.
 const STATEMENTS_MAX: usize = 16;
 
 /// The recent statements, oldest first.
@@ -32,7 +34,8 @@ struct Statement {
 impl Statement {
     /// Whether a new statement of `amount` concerns the same account and LLM model as this statement.
     fn is_replaced_by(&self, source: &FigureSource, amount: u64) -> bool {
-        // If the call did not name its LLM model, assume that each distinct amount belongs to a different model.
+        // If the call did not name its LLM model, assume that each distinct amount belongs to a different
+        // model.
         let is_model_unnamed = source.model.as_ref().is_some_and(Label::is_empty);
         let is_other_model = is_model_unnamed && self.amount != amount;
         self.source == *source && !is_other_model
@@ -42,12 +45,13 @@ impl Statement {
 /// Identifies the account and the LLM model for which the vendor stated the amount of a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FigureSource {
-    /// Identifies the vendor account that the reported amount applies to. This is the key, consumer or subject that the limit
-    /// counts separately. If the limit has one counter for the whole resource, it is the key that the call used.
+    /// Identifies the vendor account that the reported amount applies to. This is the key, consumer or
+    /// subject that the limit counts separately. If the limit has one counter for the whole resource, it is
+    /// the key that the call used.
     #[n(0)]
     pub account: Label,
-    /// The LLM model that the reported amount applies to. `None` means all models, and an empty label means that the call named
-    /// no model.
+    /// The LLM model that the reported amount applies to. `None` means all models, and an empty label means
+    /// that the call named no model.
     #[n(1)]
     pub model: Option<Label>,
 }
@@ -59,8 +63,8 @@ impl StatedAmounts {
         self.0.is_empty()
     }
 
-    /// Records the amount that the vendor stated for one account and LLM model (`source`). Returns the amount to enforce: each
-    /// account counts with its highest amount, and the lowest account wins.
+    /// Records the amount that the vendor stated for one account and LLM model (`source`). Returns the amount
+    /// to enforce: each account counts with its highest amount, and the lowest account wins.
     pub fn note(&mut self, source: &FigureSource, amount: u64, now: ClusterTime) -> u64 {
         self.0.retain(|old| !old.is_replaced_by(source, amount) && now.since(old.at) < COUNTS_FOR);
         if self.0.len() >= STATEMENTS_MAX {

@@ -1,10 +1,11 @@
 //! Tightens limits to the amounts that the vendor reports, and restores the amounts that their owner defined.
 //!
-//! For example, the owner defines 100 calls a minute, but a response header says 60. The resource then has two sets of limits:
+//! For example, the owner defines 100 calls a minute, but a response header says 60. The resource then has
+//! two sets of limits:
 //!
 //! * The *effective* limits (60) are always in `self.effective`, from which the limiter grants permits.
-//! * The *written* limits (100) are the owner's. They are saved in `self.written_if_tightened` while the two sets differ, and
-//!   `written_definition()` always returns them.
+//! * The *written* limits (100) are the owner's. They are saved in `self.written_if_tightened` while the two
+//!   sets differ, and `written_definition()` always returns them.
 
 use crate::{
     model::{ClusterTime, Label, LimitKind, PermitId, Resource, Scope, Stamp, TightenedLimit},
@@ -12,8 +13,8 @@ use crate::{
 };
 
 impl ResourceState {
-    /// Replaces a limit's effective parameters with `kind`, which must not allow more than the owner's limit. This
-    /// also raises a tightened limit again, if the vendor now reports a higher amount.
+    /// Replaces a limit's effective parameters with `kind`, which must not allow more than the owner's limit.
+    /// This also raises a tightened limit again, if the vendor now reports a higher amount.
     pub(crate) fn set_effective_limit(&mut self, limit_index: usize, kind: LimitKind, now: Stamp) {
         let mut effective = Resource::clone(&self.effective);
         effective.limits[limit_index].kind = kind;
@@ -31,8 +32,8 @@ impl ResourceState {
         }
     }
 
-    /// Restores the owner's limits, and discards the vendor's reports. Later responses to permits up to `last_granted`, the
-    /// newest permit so far, cannot tighten the limits again.
+    /// Restores the owner's limits, and discards the vendor's reports. Later responses to permits up to
+    /// `last_granted`, the newest permit so far, cannot tighten the limits again.
     pub(crate) fn restore_written_limits(&mut self, last_granted: PermitId, now: Stamp) {
         self.ignore_reports_until = last_granted.0;
         if let Some(written) = self.written_if_tightened.take() {
@@ -41,17 +42,19 @@ impl ResourceState {
         }
         for limit in &mut self.limits {
             if let Some(by_others) = limit.by_others.get_mut() {
-                // Keep the use by programs outside Tollgate, but allow a test call that fetches the current remaining quota.
+                // Keep the use by programs outside Tollgate, but allow a test call that fetches the current
+                // remaining quota.
                 by_others.allow_probes(now.cluster);
             }
             limit.reported = Default::default();
-            // Log version 5 reduced concurrency slots after refusals, and stored that here. Its entries may still be replayed.
+            // Log version 5 reduced concurrency slots after refusals, and stored that here. Its entries may
+            // still be replayed.
             limit.legacy_reduced_slots = Default::default();
         }
     }
 
-    /// Discards what vendor responses have said about this key's limits, and ignores later responses to permits up to the id
-    /// `last_granted`.
+    /// Discards what vendor responses have said about this key's limits, and ignores later responses to
+    /// permits up to the id `last_granted`.
     pub(crate) fn forget_reported(&mut self, key: &Label, last_granted: PermitId, now: ClusterTime) {
         let limits = self.effective.limits.iter().zip(&mut self.limits);
         let by_key = limits.filter(|(limit, _)| limit.scope == Scope::Key);
@@ -66,7 +69,8 @@ impl ResourceState {
         }
     }
 
-    /// The limits that are tightened, or whose amount as reported by the vendor differs from the owner's amount.
+    /// The limits that are tightened, or whose amount as reported by the vendor differs from the owner's
+    /// amount.
     pub(in crate::state) fn tightened(&self, now: ClusterTime) -> Vec<TightenedLimit> {
         let mut tightened = Vec::new();
         let effective_limits = self.effective.limits.iter().zip(&self.limits);

@@ -1,18 +1,19 @@
 //! Tracks a rate limit's use by others.
 //!
-//! If the vendor says that 30 calls remain while Tollgate's
-//! counter has 100 left, others have used 70. That use is debited from the limit's own counters, so budgets, the choice of a key
-//! and estimates see it like any other use. This table remembers each debit, so that it can be refunded if later figures show
-//! less use.
+//! If the vendor says that 30 calls remain while Tollgate's counter has 100 left, others have used 70. That
+//! use is debited from the limit's own counters, so budgets, the choice of a key and estimates see it like
+//! any other use. This table remembers each debit, so that it can be refunded if later figures show less use.
 //!
-//! If that debit blocked all calls, no new figure would ever arrive. So now and then one call, a *probe*, is granted despite the
-//! debit. `apply/feedback/use_by_others.rs` decides when to debit and refund.
+//! If that debit blocked all calls, no new figure would ever arrive. So now and then one call, a *probe*, is
+//! granted despite the debit. `apply/feedback/use_by_others.rs` decides when to debit and refund.
 //!
 //! An entry goes through these steps:
 //!
 //! 1. `debit` creates it, and schedules the first probe.
-//! 2. `record_grant` begins a round of permits, or adds a permit to the round. A grant at or after `probe_at` is a probe.
-//! 3. `note_figure` ends the round. The caller may then debit more or refund, and the next grant begins a new round.
+//! 2. `record_grant` begins a round of permits, or adds a permit to the round. A grant at or after `probe_at`
+//!    is a probe.
+//! 3. `note_figure` ends the round. The caller may then debit more or refund, and the next grant begins a new
+//!    round.
 //! 4. `give_back` removes the entry once nothing is left to refund.
 
 mod edits;
@@ -29,8 +30,9 @@ use crate::{
     state::{ResourceState, StaticDefault},
 };
 
-/// How long after its last grant or figure a counter grants a probe. This is a trade-off: while the quota is spent, each probe is
-/// a throttled call, but after the vendor resets the quota, requests may wait this long for nothing.
+/// How long after its last grant or figure a counter grants a probe. This is a trade-off: while the quota is
+/// spent, each probe is a throttled call, but after the vendor resets the quota, requests may wait this long
+/// for nothing.
 pub(crate) const PROBE_INTERVAL: Nanos = Nanos::from_secs(5 * 60);
 
 /// The use by others of one limit, by scope value.
@@ -66,10 +68,11 @@ impl Entry {
     }
 }
 
-/// The permits that were granted while waiting for the next figure. That figure may not include their calls yet. The round ends
-/// when the response to any of these calls has a figure.
+/// The permits that were granted while waiting for the next figure. That figure may not include their calls
+/// yet. The round ends when the response to any of these calls has a figure.
 ///
-/// For example, permits 7, 8 and 9 cost 1 each. `first` is 7, and the figure in its response may lack the 2 granted later.
+/// For example, permits 7, 8 and 9 cost 1 each. `first` is 7, and the figure in its response may lack the 2
+/// granted later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Round {
     #[n(0)]
@@ -178,8 +181,9 @@ impl UseByOthers {
         }
     }
 
-    /// Records that the call of `permit` has brought a figure. Returns how much of our own use the figure may lack, because other
-    /// calls were still on their way. Returns `None` if that is unknown, because the permit is older than the round.
+    /// Records that the call of `permit` has brought a figure. Returns how much of our own use the figure may
+    /// lack, because other calls were still on their way. Returns `None` if that is unknown, because the
+    /// permit is older than the round.
     pub(crate) fn note_figure(
         &mut self,
         scope_value: &Label,
@@ -219,8 +223,9 @@ impl UseByOthers {
 }
 
 impl ResourceState {
-    /// Freezes the use by others: it stays in the counters until it expires, with no refunds or probes. Estimates of a job's
-    /// duration do this on their copy of the state, because they cannot know what a probe would find.
+    /// Freezes the use by others: it stays in the counters until it expires, with no refunds or probes.
+    /// Estimates of a job's duration do this on their copy of the state, because they cannot know what a
+    /// probe would find.
     pub(crate) fn freeze_use_by_others(&mut self) {
         for limit in &mut self.limits {
             limit.by_others = Default::default();

@@ -1,13 +1,14 @@
 //! The vendor's reports about one limit, by scope value.
 //!
-//! No permit is granted for a scope value that the vendor blocks, until the block ends. The waiting requests are
-//! then granted gradually, under a ramp ([`Pace`]) that each permit debits. The limit itself does not change, and applies as
-//! usual after the ramp.
+//! No permit is granted for a scope value that the vendor blocks, until the block ends. The waiting requests
+//! are then granted gradually, under a ramp ([`Pace`]) that each permit debits. The limit itself does not
+//! change, and applies as usual after the ramp.
 //!
-//! Responses may also state the limit's size (its *amount*) and the remaining quota. A figure that is lower than
-//! expected reveals use by others.
+//! Responses may also state the limit's size (its *amount*) and the remaining quota. A figure that is lower
+//! than expected reveals use by others.
 //!
-//! Responses can arrive out of order. Permit ids rise with each grant, so they show which response is about the newer call.
+//! Responses can arrive out of order. Permit ids rise with each grant, so they show which response is about
+//! the newer call.
 
 mod summed_use;
 
@@ -21,8 +22,8 @@ use crate::{
     state::{FigureSource, Pace, StaticDefault},
 };
 
-/// The maximum number of keys, consumers or subjects for which a limit stores the vendor's reports. Each is stored while the
-/// vendor blocks it, or while its use outside Tollgate still counts.
+/// The maximum number of keys, consumers or subjects for which a limit stores the vendor's reports. Each is
+/// stored while the vendor blocks it, or while its use outside Tollgate still counts.
 pub(in crate::state) const VALUES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -59,7 +60,8 @@ struct Entry {
     /// The start of the period over which `by_others` and `extra_cost` are summed.
     #[n(2)]
     period_began: ClusterTime,
-    /// The use by others that was debited in the current period. Zero from log version 6 on, which stores it in `UseByOthers`.
+    /// The use by others that was debited in the current period. Zero from log version 6 on, which stores it
+    /// in `UseByOthers`.
     #[n(3)]
     by_others: u64,
     /// When this entry stops having any effect, and can be evicted.
@@ -68,16 +70,16 @@ struct Entry {
     /// The cost that the vendor charged in excess of the acquired amounts, in the current period.
     #[cbor(n(5), default)]
     extra_cost: u64,
-    /// The last permit that was granted before an operator resumed the key or resource. Reports about permits up to this id are
-    /// ignored.
+    /// The last permit that was granted before an operator resumed the key or resource. Reports about permits
+    /// up to this id are ignored.
     #[cbor(n(6), default)]
     resumed_after_permit: u64,
-    /// The ramp (gradual rise of the rate) that follows the vendor's block. If `None`, as in state from older versions, grants
-    /// resume at full speed.
+    /// The ramp (gradual rise of the rate) that follows the vendor's block. If `None`, as in state from older
+    /// versions, grants resume at full speed.
     #[n(7)]
     ramp: Option<Pace>,
-    /// True if the vendor's last response implied suspiciously high usage by programs outside Tollgate. The limiter debits such
-    /// usage in full only if the next response confirms it.
+    /// True if the vendor's last response implied suspiciously high usage by programs outside Tollgate. The
+    /// limiter debits such usage in full only if the next response confirms it.
     #[cbor(n(8), default, skip_if = "std::ops::Not::not")]
     awaits_confirmation: bool,
 }
@@ -91,11 +93,12 @@ impl StaticDefault for VendorReported {
 }
 
 impl VendorReported {
-    /// Records the size of the limit as stated in a vendor response, and returns the size to enforce. The result also depends on
-    /// the sizes stated for other keys, consumers, subjects and LLM models. Returns `None` if the response is outdated, because
-    /// the response to a newer permit has already stated a size.
+    /// Records the size of the limit as stated in a vendor response, and returns the size to enforce. The
+    /// result also depends on the sizes stated for other keys, consumers, subjects and LLM models. Returns
+    /// `None` if the response is outdated, because the response to a newer permit has already stated a size.
     ///
-    /// `source` is the account and model that the size applies to. Older log versions pass `None`, which returns `amount` as it is.
+    /// `source` is the account and model that the size applies to. Older log versions pass `None`, which
+    /// returns `amount` as it is.
     pub(crate) fn note_amount(
         &mut self,
         amount: u64,
@@ -148,22 +151,23 @@ impl VendorReported {
         })
     }
 
-    /// The exact time until the vendor's block, and the reduced rate after it, allow the next request for this key, consumer or
-    /// subject.
+    /// The exact time until the vendor's block, and the reduced rate after it, allow the next request for
+    /// this key, consumer or subject.
     pub(crate) fn wait(&self, scope_value: &Label, now: ClusterTime) -> Nanos {
         let Some(entry) = self.by_scope_value.get(scope_value) else { return Nanos::ZERO };
         let ramp = entry.ramp.as_ref().map_or(Nanos::ZERO, |ramp| ramp.wait(now));
         entry.blocked_until.since(now).max(ramp)
     }
 
-    /// The reduced rate of this key, consumer or subject after the vendor's block. `None` while it is still blocked, and after
-    /// the rate has recovered.
+    /// The reduced rate of this key, consumer or subject after the vendor's block. `None` while it is still
+    /// blocked, and after the rate has recovered.
     pub(crate) fn pace(&self, scope_value: &Label, now: ClusterTime) -> Option<PaceStatus> {
         let entry = self.by_scope_value.get(scope_value).filter(|entry| entry.blocked_until <= now)?;
         entry.ramp.as_ref().and_then(|ramp| ramp.status(now))
     }
 
-    /// Debits a granted amount from the reduced rate that follows a block of this key, consumer or subject, if there is one.
+    /// Debits a granted amount from the reduced rate that follows a block of this key, consumer or subject,
+    /// if there is one.
     pub(crate) fn record_grant(&mut self, scope_value: &Label, amount: u64, now: ClusterTime) {
         let Some(entry) = self.by_scope_value.get_mut(scope_value) else { return };
         entry.ramp.take_if(|ramp| ramp.is_over(now));
@@ -172,10 +176,12 @@ impl VendorReported {
         }
     }
 
-    /// Blocks this key, consumer or subject until the time `until`. Afterwards its rate rises gradually, following `ramp`.
+    /// Blocks this key, consumer or subject until the time `until`. Afterwards its rate rises gradually,
+    /// following `ramp`.
     ///
-    /// If the table is full, evicts the unblocked entry that expires first. That loses the entry's reduced rate and its record of
-    /// use outside Tollgate. Returns `false` if nothing can be evicted because all entries are blocked.
+    /// If the table is full, evicts the unblocked entry that expires first. That loses the entry's reduced
+    /// rate and its record of use outside Tollgate. Returns `false` if nothing can be evicted because all
+    /// entries are blocked.
     pub(crate) fn block(
         &mut self,
         scope_value: &Label,
@@ -192,16 +198,17 @@ impl VendorReported {
         true
     }
 
-    /// Whether the vendor's response to this permit's call is outdated. It is if the response to a newer permit has already
-    /// stated the remaining quota, or if an operator resumed the key or resource after the permit was granted.
+    /// Whether the vendor's response to this permit's call is outdated. It is if the response to a newer
+    /// permit has already stated the remaining quota, or if an operator resumed the key or resource after the
+    /// permit was granted.
     pub(crate) fn is_outdated(&self, scope_value: &Label, permit: PermitId) -> bool {
         self.by_scope_value.get(scope_value).is_some_and(|entry| {
             permit.0 < entry.last_figure_permit || permit.0 <= entry.resumed_after_permit
         })
     }
 
-    /// Records that the call of `permit` has brought a remaining quota. Returns `false` if the figure must be ignored, because a
-    /// figure of this permit or a newer permit was already handled, or the table is full.
+    /// Records that the call of `permit` has brought a remaining quota. Returns `false` if the figure must be
+    /// ignored, because a figure of this permit or a newer permit was already handled, or the table is full.
     pub(crate) fn note_figure(
         &mut self,
         scope_value: &Label,
@@ -218,16 +225,17 @@ impl VendorReported {
         true
     }
 
-    /// Records whether the newest figure implies suspiciously high use by others (`is_suspicious`). Returns `true` if both
-    /// this figure and the previous figure do, which confirms the use.
+    /// Records whether the newest figure implies suspiciously high use by others (`is_suspicious`). Returns
+    /// `true` if both this figure and the previous figure do, which confirms the use.
     pub(crate) fn note_suspicious_use(&mut self, scope_value: &Label, is_suspicious: bool) -> bool {
         let Some(entry) = self.by_scope_value.get_mut(scope_value) else { return false };
         let was_previous_suspicious = std::mem::replace(&mut entry.awaits_confirmation, is_suspicious);
         was_previous_suspicious && is_suspicious && !crate::seeded_bug!("confirmed-use-is-doubted")
     }
 
-    /// Handles a call for which the vendor charged more than its permit had debited. `cost` is the difference. Returns how much
-    /// of the difference to debit: at most `cap` in total per `period`, and 0 if the table is full.
+    /// Handles a call for which the vendor charged more than its permit had debited. `cost` is the
+    /// difference. Returns how much of the difference to debit: at most `cap` in total per `period`, and 0 if
+    /// the table is full.
     pub(crate) fn cap_extra_charge(
         &mut self,
         scope_value: &Label,
@@ -243,8 +251,8 @@ impl VendorReported {
         to_debit
     }
 
-    /// Resets the entry of this key, consumer or subject after an operator resumed it. Later reports about permits up to
-    /// `last_granted` are ignored.
+    /// Resets the entry of this key, consumer or subject after an operator resumed it. Later reports about
+    /// permits up to `last_granted` are ignored.
     pub(crate) fn forget(&mut self, scope_value: &Label, last_granted: PermitId, now: ClusterTime) {
         if let Some(entry) = self.get_or_insert(scope_value, now) {
             *entry = Entry {
@@ -274,7 +282,8 @@ impl VendorReported {
         Some(self.by_scope_value.entry(scope_value.clone()).or_insert(Entry::empty(now)))
     }
 
-    /// Evicts expired entries if a new entry would not fit. Returns whether `scope_value` has an entry or can get one.
+    /// Evicts expired entries if a new entry would not fit. Returns whether `scope_value` has an entry or can
+    /// get one.
     fn make_room_for(&mut self, scope_value: &Label, now: ClusterTime) -> bool {
         if self.by_scope_value.contains_key(scope_value) {
             return true;
@@ -301,8 +310,9 @@ impl Entry {
         }
     }
 
-    /// Blocks this key, consumer or subject until the time `until`. A new block never ends sooner than the old one. Likewise, the
-    /// new `ramp` (the gradual rise of the rate afterwards) begins and ends no sooner than the one that it replaces.
+    /// Blocks this key, consumer or subject until the time `until`. A new block never ends sooner than the
+    /// old one. Likewise, the new `ramp` (the gradual rise of the rate afterwards) begins and ends no sooner
+    /// than the one that it replaces.
     fn block(&mut self, until: ClusterTime, ramp: Option<Pace>, now: ClusterTime) {
         self.blocked_until = self.blocked_until.max(until);
         let old_ramp = self.ramp.take().filter(|old_ramp| !old_ramp.is_over(now));
@@ -333,8 +343,9 @@ mod tests {
     use crate::model::NANOS_PER_SECOND;
 
     proptest! {
-        /// Requests one after the other, while the vendor blocks the value now and then. Each is granted at the moment that
-        /// `wait` returns, not before, and together they get no more than what each ramp has allowed.
+        /// Requests one after the other, while the vendor blocks the value now and then. Each is granted at
+        /// the moment that `wait` returns, not before, and together they get no more than what each ramp has
+        /// allowed.
         #[test]
         fn the_grant_rate_ramps_up_gradually_after_a_vendor_imposed_pause(
             (from, rise, lasts) in (1u64..2_000_000, 0u64..20_000_000, 1u64..20_000_000_000),
@@ -373,7 +384,8 @@ mod tests {
                     prop_assert_eq!(reported.pace(&value, now), None);
                     continue;
                 }
-                // At most what the current rate allows, and one request more, if nothing was granted beyond the rate before it.
+                // At most what the current rate allows, and one request more, if nothing was granted beyond
+                // the rate before it.
                 let rate = u128::from(reported.pace(&value, now).unwrap().rate);
                 let allowed = rate * u128::from(since.0) / u128::from(NANOS_PER_SECOND);
                 prop_assert!(granted - last_amount <= allowed, "{granted} granted, {allowed} allowed");
@@ -430,7 +442,8 @@ mod tests {
         let now = ClusterTime(1);
         let period = Nanos::from_secs(3_600);
         let mut reported = VendorReported::default();
-        // Fill the table with entries that are not blocked. A further report of use then finds no room, and debits 0.
+        // Fill the table with entries that are not blocked. A further report of use then finds no room, and
+        // debits 0.
         let (amount, cap, may_confirm) = (9, 9, false);
         let mut report_use = |number: usize, permit: PermitId| {
             reported.add_summed_use(&value(number), (permit, amount), (cap, period), may_confirm, now)

@@ -1,7 +1,7 @@
 //! Counts the heap allocations of permit requests, to keep the limiter's hot path fast.
 //!
-//! The limiter may retain a record of a permit, so that a release can correct its cost. A grant should allocate only that record,
-//! and occasionally a tree node.
+//! The limiter may retain a record of a permit, so that a release can correct its cost. A grant should
+//! allocate only that record, and occasionally a tree node.
 
 #[path = "../../../benches/fixture/mod.rs"]
 mod fixture;

@@ -106,7 +106,8 @@ fn cached_results_are_limited_to_16_mib_per_resource_and_64_mib_in_total() {
         assert!(!fixture.has_result(name, 0));
         assert!(fixture.has_result(name, 1_023));
         let filled_resources = names.iter().position(|other| *other == name).unwrap() as u64 + 1;
-        // Each resource adds 16 MiB until four have reached the total bound. The cache stays within 17 KiB of being full.
+        // Each resource adds 16 MiB until four have reached the total bound. The cache stays within 17 KiB of
+        // being full.
         let bytes = fixture.limiter.totals().result_bytes;
         let capacity = 16 * MIB * filled_resources.min(4);
         assert!(bytes <= capacity, "{bytes} bytes exceed {capacity}");
@@ -132,7 +133,8 @@ fn a_new_coalesced_call_is_rejected_while_10_000_are_in_flight() {
     let command = Command::from(coalesced_request("acme", 10_000));
     assert_eq!(fixture.limiter.refuse(fixture.stamp, &command), Some(full));
 
-    // A request for a call that is already in flight gets no error, but the usual denial that makes it wait for the result.
+    // A request for a call that is already in flight gets no error, but the usual denial that makes it wait
+    // for the result.
     assert!(matches!(fixture.acquire("acme", 7), Ok(CommandOutcome::Denied(_))));
 
     // Once the leases have expired, there is room for a new call.

@@ -49,7 +49,8 @@ fn huge_bucket() -> LimitKind {
     LimitKind::TokenBucket(TokenBucket::new(MAX_AMOUNT, 1, SECOND))
 }
 
-/// A settleable permit is stored so that its release can still correct its cost. A resource stores at most 100,000.
+/// A settleable permit is stored so that its release can still correct its cost. A resource stores at most
+/// 100,000.
 #[test]
 #[ignore = "slow: run `just test-long`"]
 fn a_resource_forgets_its_oldest_permit_when_more_than_100_000_await_release() {
@@ -76,8 +77,8 @@ fn an_expired_permit_cannot_be_released_even_if_it_is_still_stored() {
     assert_eq!(fixture.limiter.totals().permits_live, 0);
 }
 
-/// One log entry expires at most 4,096 leases, so some of the 5,000 are still due after the first entry. Even so, they can no
-/// longer be released.
+/// One log entry expires at most 4,096 leases, so some of the 5,000 are still due after the first entry. Even
+/// so, they can no longer be released.
 #[test]
 fn a_mass_expiry_of_leases_is_spread_over_several_log_entries() {
     let slots = Concurrency::new(5_000, SECOND);

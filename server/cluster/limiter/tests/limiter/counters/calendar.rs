@@ -24,7 +24,8 @@ fn end_of_day(zone: &str, at: Stamp) -> Stamp {
     end_of_window(Anchor::Midnight(time_zone(zone)), at)
 }
 
-/// Finds the end of the window that contains `at`, by exhausting the window and asking when it has room again.
+/// Finds the end of the window that contains `at`, by exhausting the window and asking when it has room
+/// again.
 fn end_of_window(anchor: Anchor, at: Stamp) -> Stamp {
     let period = anchor.nominal_period().unwrap();
     let amount = 1;
@@ -39,7 +40,8 @@ fn assert_day(zone: &str, start: &str, end: &str) {
     assert_window(&Anchor::Midnight(time_zone(zone)), start, end);
 }
 
-/// Asserts that a window runs exactly from `start` to `end`, by checking its first and last nanosecond and the one before it.
+/// Asserts that a window runs exactly from `start` to `end`, by checking its first and last nanosecond and
+/// the one before it.
 fn assert_window(anchor: &Anchor, start: &str, end: &str) {
     let start = parse_stamp(start);
     let end = parse_stamp(end);
@@ -91,7 +93,8 @@ fn a_daily_window_starts_at_the_clock_change_if_daylight_saving_skips_midnight()
 
 #[test]
 fn a_daily_window_starts_at_the_first_midnight_if_daylight_saving_repeats_midnight() {
-    // Back from 00:01 to 23:01 of the day before: the day begins at the first midnight, and is an hour longer.
+    // Back from 00:01 to 23:01 of the day before: the day begins at the first midnight, and is an hour
+    // longer.
     assert_day("America/St_Johns", "2006-10-29T02:30:00Z", "2006-10-30T03:30:00Z");
     // Back from 00:00 to 23:00: the clocks never showed the first midnight.
     assert_day("America/Sao_Paulo", "2019-02-16T02:00:00Z", "2019-02-17T03:00:00Z");
@@ -111,7 +114,8 @@ fn days_follow_time_zones_with_fractional_hour_offsets() {
     assert_day("Asia/Kathmandu", "2025-06-01T18:15:00Z", "2025-06-02T18:15:00Z");
 }
 
-/// A call that is granted shortly before midnight may arrive after midnight. It counts in both days, and is refunded in both.
+/// A call that is granted shortly before midnight may arrive after midnight. It counts in both days, and is
+/// refunded in both.
 #[test]
 fn a_call_granted_just_before_midnight_is_charged_to_both_daily_windows() {
     let zone = TimeZoneName::new("America/New_York").unwrap();
@@ -121,19 +125,21 @@ fn a_call_granted_just_before_midnight_is_charged_to_both_daily_windows() {
     });
     let params = CounterParams { kind: &kind, dispatch_tolerance: Nanos::from_secs(2) };
     let midnight = parse_stamp("2025-03-10T04:00:00Z").wall.0;
-    // The time this many seconds after midnight. Cluster time starts 100 s earlier, because it cannot be negative.
+    // The time this many seconds after midnight. Cluster time starts 100 s earlier, because it cannot be
+    // negative.
     let at = |seconds: i64| Stamp {
         cluster: ClusterTime((seconds + 100).cast_unsigned() * NANOS_PER_SECOND),
         wall: WallTime(midnight + seconds * NANOS_PER_SECOND.cast_signed()),
     };
     let mut counter = RateCounter::fresh(params, at(-60));
 
-    // With 2 s of tolerance and 1 s of clock skew, a call granted 3 s before midnight may arrive on the next day. A call granted
-    // 4 s before midnight cannot.
+    // With 2 s of tolerance and 1 s of clock skew, a call granted 3 s before midnight may arrive on the next
+    // day. A call granted 4 s before midnight cannot.
     let mut in_old_day = counter.debit(params, 1, at(-4));
     let mut in_both_days = counter.debit(params, 1, at(-3));
 
-    // The new day grants calls from 1 s after midnight, because of the skew. `in_both_days` has used one of its two calls.
+    // The new day grants calls from 1 s after midnight, because of the skew. `in_both_days` has used one of
+    // its two calls.
     assert_eq!(counter.earliest(params, 1, at(-3)), Some(at(1)));
     assert_eq!(counter.available(params, at(1)), 1);
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Checks that the vendor never sees more than a limit allows, for any delay within the tolerance and any allowed clock skew.
+//! Checks that the vendor never sees more than a limit allows, for any delay within the tolerance and any
+//! allowed clock skew.
 //!
 //! Each property test runs random requests against a counter, and replays the granted calls
 //! against a model of the vendor's limit.
@@ -21,8 +22,8 @@ fn sent_calls(history: &CounterHistory) -> impl Iterator<Item = &Call> {
 
 /// The arrival time (in ns of cluster time) and the amount of each call, sorted by time.
 ///
-/// Each call is delayed by a part of the tolerance, but arrives no later than it is known to have arrived. A delayed call that
-/// `may_be_late` arrives at that last moment, even beyond the tolerance.
+/// Each call is delayed by a part of the tolerance, but arrives no later than it is known to have arrived. A
+/// delayed call that `may_be_late` arrives at that last moment, even beyond the tolerance.
 fn arrivals(history: &CounterHistory, delays: &[u64]) -> Vec<(u64, u64)> {
     let mut arrivals = Vec::new();
     for (call, &delay) in sent_calls(history).zip(delays.iter().cycle()) {
@@ -50,7 +51,8 @@ fn delays() -> impl Strategy<Value = Vec<u64>> {
     prop::collection::vec(prop_oneof![2 => Just(0), 2 => Just(LONGEST_DELAY), 1 => any::<u64>()], 1..20)
 }
 
-/// Checks that the arrivals exceed none of the vendor's windows. The first call after a window has closed opens the next window.
+/// Checks that the arrivals exceed none of the vendor's windows. The first call after a window has closed
+/// opens the next window.
 fn check_first_request_windows(window: &FixedWindow, arrivals: &[(u64, u64)]) -> Result<(), TestCaseError> {
     let mut closes_at = 0;
     let mut sum = 0;
@@ -87,7 +89,8 @@ proptest! {
         }
     }
 
-    /// The vendor's bucket is as large as Tollgate's, and each call reaches it up to the tolerance after its grant.
+    /// The vendor's bucket is as large as Tollgate's, and each call reaches it up to the tolerance after its
+    /// grant.
     #[test]
     fn calls_delayed_within_the_tolerance_never_overdraw_the_vendors_token_bucket(
         config in token_buckets(),
@@ -106,7 +109,8 @@ proptest! {
             history.apply_step(step);
         }
 
-        // Replay the arrivals against the vendor's bucket. Tokens are multiplied by `period` to avoid fractions.
+        // Replay the arrivals against the vendor's bucket. Tokens are multiplied by `period` to avoid
+        // fractions.
         let mut level = u128::from(bucket.capacity) * period;
         let mut last_arrival = 0;
         for (arrival, amount) in arrivals(&history, &delays) {
@@ -186,7 +190,8 @@ proptest! {
         prop_assert!(amount_by_window.values().all(|sum| *sum <= window.amount), "amounts by window: {amount_by_window:?}");
     }
 
-    /// Some calls never arrive and are never reported, as when a worker crashes. Some of the other calls are reported as served.
+    /// Some calls never arrive and are never reported, as when a worker crashes. Some of the other calls are
+    /// reported as served.
     #[test]
     fn the_vendors_window_is_never_exceeded_even_if_some_granted_calls_never_arrive(
         config in first_request_windows(),
@@ -253,8 +258,8 @@ fn a_window_opened_by_its_first_request_delays_calls_that_could_arrive_after_it_
     let opened = history.now;
     history.debit(1);
 
-    // The vendor's window closes between 100 and 110 ns. A call granted at 90 ns could arrive at 100 ns, so it waits
-    // until 110 ns.
+    // The vendor's window closes between 100 and 110 ns. A call granted at 90 ns could arrive at 100 ns, so
+    // it waits until 110 ns.
     let last = opened.after(Nanos(89));
     assert_eq!(history.earliest(1, last), Some(last));
     assert_eq!(history.earliest(1, opened.after(Nanos(90))), Some(opened.after(Nanos(110))));

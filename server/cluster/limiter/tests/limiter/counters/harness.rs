@@ -1,7 +1,8 @@
-//! Generates random limits and histories of calls. The numbers are small, so that calls often hit limits and window boundaries.
+//! Generates random limits and histories of calls. The numbers are small, so that calls often hit limits and
+//! window boundaries.
 //!
-//! The property tests in this directory pass a `LimitConfig` and a list of `Step`s to `CounterHistory::run`, which applies the
-//! steps to a real counter and records each granted call.
+//! The property tests in this directory pass a `LimitConfig` and a list of `Step`s to `CounterHistory::run`,
+//! which applies the steps to a real counter and records each granted call.
 
 use proptest::prelude::*;
 use tollgate_limiter::counter::{CounterParams, Debit, RateCounter};
@@ -91,7 +92,8 @@ pub fn any_rate_limit() -> impl Strategy<Value = LimitConfig> {
     prop_oneof![token_buckets(), leaky_buckets(), epoch_windows(), first_request_windows(), sliding_windows()]
 }
 
-/// Creates a fixed window. `skew` is the maximum difference between our clock and the vendor's, in nanoseconds.
+/// Creates a fixed window. `skew` is the maximum difference between our clock and the vendor's, in
+/// nanoseconds.
 pub fn fixed_window(amount: u64, period: Nanos, anchor: Anchor, skew: u64) -> LimitKind {
     LimitKind::FixedWindow(FixedWindow {
         max_clock_skew: Nanos(skew),
@@ -103,7 +105,8 @@ pub fn fixed_window(amount: u64, period: Nanos, anchor: Anchor, skew: u64) -> Li
 #[derive(Clone, Debug)]
 pub struct Step {
     pub elapsed: u64,
-    /// Extra nanoseconds by which only the wall clock advances. It may run ahead of the cluster's monotonic time.
+    /// Extra nanoseconds by which only the wall clock advances. It may run ahead of the cluster's monotonic
+    /// time.
     pub wall_ahead: u64,
     pub action: Action,
 }
@@ -120,7 +123,8 @@ pub enum Action {
     DecreaseCost { call_index: prop::sample::Index, amount: u64 },
     /// One of the calls cost `extra` more than was debited.
     IncreaseCost { call_index: prop::sample::Index, extra: u64 },
-    /// The vendor has answered one of the calls, which reached it at least `arrived_ago` nanoseconds before now.
+    /// The vendor has answered one of the calls, which reached it at least `arrived_ago` nanoseconds before
+    /// now.
     Complete { call_index: prop::sample::Index, arrived_ago: u64 },
 }
 
@@ -172,7 +176,8 @@ pub struct Call {
     pub sent: bool,
     /// The latest time at which the call can have arrived, if that is known.
     pub arrived_by: Option<ClusterTime>,
-    /// The call may have arrived after its tolerance, because it ended while a sliding window still counted it.
+    /// The call may have arrived after its tolerance, because it ended while a sliding window still counted
+    /// it.
     pub may_be_late: bool,
     pub debit: Debit,
 }
@@ -240,7 +245,8 @@ impl CounterHistory {
         }
     }
 
-    /// Refunds a call. In a window that opens with the first request, does so only while the vendor's window may still be open.
+    /// Refunds a call. In a window that opens with the first request, does so only while the vendor's window
+    /// may still be open.
     fn refund(&mut self, call_index: &prop::sample::Index) {
         let Some(index) = self.pick_open_call(call_index) else { return };
         if let LimitKind::FixedWindow(window) = &self.config.kind {
@@ -283,7 +289,8 @@ impl CounterHistory {
             if self.now.cluster <= call.granted_at.cluster + window.period + self.config.tolerance);
     }
 
-    /// Returns the index of the call that `call_index` selects, unless there are no calls, or it was refunded or completed.
+    /// Returns the index of the call that `call_index` selects, unless there are no calls, or it was refunded
+    /// or completed.
     fn pick_open_call(&self, call_index: &prop::sample::Index) -> Option<usize> {
         if self.calls.is_empty() {
             return None;
@@ -297,7 +304,8 @@ impl CounterHistory {
         self.counter.available(self.config.params(), self.now)
     }
 
-    /// Returns the first time at or after `from` at which `amount` fits into the limit, or `None` if it never fits.
+    /// Returns the first time at or after `from` at which `amount` fits into the limit, or `None` if it never
+    /// fits.
     pub fn earliest(&self, amount: u64, from: Stamp) -> Option<Stamp> {
         self.counter.earliest(self.config.params(), amount, from)
     }

@@ -1,4 +1,5 @@
-//! Tests `RateCounter::carry`, which converts a counter when its limit is edited. The edit must never refill the limit.
+//! Tests `RateCounter::carry`, which converts a counter when its limit is edited. The edit must never refill
+//! the limit.
 //!
 //! Most tests run random calls under the old limit, and then switch to the new limit.
 //! An *epoch window* is aligned to the clock, and a *first-request window* opens with its first call.
@@ -60,7 +61,8 @@ fn with_new_limit(history: &CounterHistory, to: &LimitConfig) -> CounterHistory 
     CounterHistory { counter, config: to.clone(), ..history.clone() }
 }
 
-/// How long a call counts in a sliding or first-request window. A change that shortens this time may rightly free capacity.
+/// How long a call counts in a sliding or first-request window. A change that shortens this time may rightly
+/// free capacity.
 fn call_retention(config: &LimitConfig) -> Nanos {
     match &config.kind {
         LimitKind::SlidingWindow(window) => window.period + config.tolerance,
@@ -94,7 +96,8 @@ proptest! {
             let available_plus_growth = history.available().max(0) + i64::try_from(capacity_growth).unwrap();
             let used = |history: &CounterHistory| history.counter.used(history.config.params(), history.now);
             prop_assert!(used(&after) >= used(&history));
-            // If the old window had stopped granting near its end, its unused amount may become available again.
+            // If the old window had stopped granting near its end, its unused amount may become available
+            // again.
             let unused = capacity(&new) - i64::try_from(used(&history)).unwrap();
             prop_assert!(after.available() <= available_plus_growth.max(unused));
         }
@@ -164,7 +167,8 @@ proptest! {
         steps_after in steps(prop_oneof![6 => acquires(), 1 => refunds(), 1 => cost_decreases()]),
     ) {
         let LimitKind::FixedWindow(window) = new.kind.clone() else { unreachable!() };
-        // Skip changes that keep the window's boundaries, where earlier calls also open windows. The next test covers them.
+        // Skip changes that keep the window's boundaries, where earlier calls also open windows. The next
+        // test covers them.
         prop_assume!(!keeps_window_boundaries(&old, &new));
         let mut history = with_new_limit(&CounterHistory::run(old, &steps_before), &new);
         let calls_before_change = history.calls.len();
@@ -189,7 +193,8 @@ proptest! {
     fn a_window_updated_while_open_never_exceeds_the_larger_of_its_old_and_new_limits(
         (old, new) in changes_that_keep_window_boundaries(),
         steps_before in steps(prop_oneof![6 => acquires(), 1 => refunds(), 1 => cost_decreases()]),
-        // No refunds: the refund of an earlier call could come after its window has closed under the old tolerance.
+        // No refunds: the refund of an earlier call could come after its window has closed under the old
+        // tolerance.
         steps_after in steps(prop_oneof![6 => acquires(), 1 => cost_decreases()]),
     ) {
         prop_assert!(keeps_window_boundaries(&old, &new));
@@ -218,8 +223,8 @@ proptest! {
         }
     }
 
-    /// If an epoch window keeps its period, a grant after the change never takes a window above the new limit, counting the calls
-    /// from before the change too.
+    /// If an epoch window keeps its period, a grant after the change never takes a window above the new
+    /// limit, counting the calls from before the change too.
     #[test]
     fn updating_a_clock_aligned_window_preserves_its_usage_if_the_period_is_unchanged(
         (old, new) in epoch_windows_of_one_period(),
@@ -335,7 +340,8 @@ fn sliding_window_of_9(period: Nanos, resolution: u32) -> LimitConfig {
     LimitConfig { kind, tolerance: Nanos::ZERO }
 }
 
-/// The sub-buckets widen from 1 ns to 2 ns, so a new call at 2,000 ns gets the sub-bucket index of an old call at 1,000 ns.
+/// The sub-buckets widen from 1 ns to 2 ns, so a new call at 2,000 ns gets the sub-bucket index of an old
+/// call at 1,000 ns.
 #[test]
 fn refunding_an_expired_call_frees_nothing_after_the_sliding_window_resolution_changes() {
     let narrow = sliding_window_of_9(Nanos(400), 400);
@@ -355,7 +361,8 @@ fn grants_expire_sooner_after_a_sliding_window_gets_a_finer_resolution() {
     let narrow = sliding_window_of_9(Nanos(100), 10);
     let mut history = CounterHistory::new(wide.clone());
     history.debit(4);
-    // A call counts for the period plus one sub-bucket: 100 + 100 ns before the change, and 100 + 10 ns after it.
+    // A call counts for the period plus one sub-bucket: 100 + 100 ns before the change, and 100 + 10 ns after
+    // it.
     assert_eq!(history.counter.fresh_in(wide.params(), history.now), Nanos(200));
     let after = with_new_limit(&history, &narrow);
     assert_eq!(after.counter.fresh_in(narrow.params(), after.now), Nanos(110));

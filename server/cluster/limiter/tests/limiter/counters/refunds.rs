@@ -1,15 +1,15 @@
 //! Checks that refunds and corrections return all capacity that can be returned, and never return it twice.
 //!
-//! A debit is the amount that a counter charges for one call. A refund cancels the debit of a call that was never sent. A
-//! correction changes the debit to the call's actual cost.
+//! A debit is the amount that a counter charges for one call. A refund cancels the debit of a call that was
+//! never sent. A correction changes the debit to the call's actual cost.
 
 use proptest::prelude::*;
 use tollgate_limiter::{counter::RateCounter, *};
 
 use crate::counters::harness::*;
 
-/// Generates limits in which a refunded call leaves no trace. This excludes leaky buckets, which can refund only their newest
-/// debit, and windows that open with the first request.
+/// Generates limits in which a refunded call leaves no trace. This excludes leaky buckets, which can refund
+/// only their newest debit, and windows that open with the first request.
 fn exactly_refundable_limits() -> impl Strategy<Value = LimitConfig> {
     prop_oneof![token_buckets(), epoch_windows(), sliding_windows()]
 }
@@ -113,7 +113,8 @@ proptest! {
             prop_assert_eq!(debit.amount(), 0);
         }
 
-        // Skip windows that open with the first request, because the refunded calls may have changed when the window closes.
+        // Skip windows that open with the first request, because the refunded calls may have changed when the
+        // window closes.
         if !matches!(config.kind, LimitKind::FixedWindow(FixedWindow { anchor: Anchor::FirstRequest, .. })) {
             prop_assert_eq!(after.available(), before.available());
         }
@@ -135,7 +136,8 @@ fn a_refund_adds_no_tokens_if_the_bucket_has_fully_refilled_since_the_debit() {
     assert_eq!(history.available(), 0);
 }
 
-/// The bucket has more debits than it can track exactly, so it merges their records. That must only make refunds smaller.
+/// The bucket has more debits than it can track exactly, so it merges their records. That must only make
+/// refunds smaller.
 #[test]
 fn a_bucket_with_too_many_debits_to_track_never_refunds_too_much() {
     let kind = LimitKind::TokenBucket(TokenBucket::new(1_000, 1, Nanos(1_000_000)));
@@ -159,7 +161,8 @@ fn a_bucket_with_too_many_debits_to_track_never_refunds_too_much() {
 /// If the first call was not sent, the vendor's window opens with the second call, and closes a period later.
 #[test]
 fn refunding_the_call_that_opened_a_window_moves_the_window_start_to_the_next_call() {
-    // Allow 3 units per 100 ns, without clock skew. A call may reach the vendor up to 10 ns after its grant (the tolerance).
+    // Allow 3 units per 100 ns, without clock skew. A call may reach the vendor up to 10 ns after its grant
+    // (the tolerance).
     let kind = fixed_window(3, Nanos(100), Anchor::FirstRequest, NO_SKEW);
     let mut history = CounterHistory::new(LimitConfig { kind, tolerance: Nanos(10) });
     let config = history.config.clone();

@@ -1,15 +1,17 @@
-//! Vendors report their remaining quota in responses. If it is lower than a counter expects, the limiter concludes that another
-//! program uses the same account. These tests check that this never happens if all calls go through Tollgate.
+//! Vendors report their remaining quota in responses. If it is lower than a counter expects, the limiter
+//! concludes that another program uses the same account. These tests check that this never happens if all
+//! calls go through Tollgate.
 
 use proptest::prelude::*;
 use tollgate_limiter::*;
 
 use crate::counters::harness::*;
 
-/// After each step, picks a call that is at most `max_age_ns` ns old. Checks that the counter expects no more remaining quota than
-/// the vendor had when that call arrived.
+/// After each step, picks a call that is at most `max_age_ns` ns old. Checks that the counter expects no more
+/// remaining quota than the vendor had when that call arrived.
 ///
-/// `remaining_at_vendor` models the vendor. It takes the time and amount of each arrival so far, and the current time.
+/// `remaining_at_vendor` models the vendor. It takes the time and amount of each arrival so far, and the
+/// current time.
 fn check_against_vendor(
     config: LimitConfig,
     steps: &[Step],
@@ -46,7 +48,8 @@ fn check_against_vendor(
             continue;
         }
 
-        // Compare the remaining quota that the counter expects for this call with the quota that the vendor would report.
+        // Compare the remaining quota that the counter expects for this call with the quota that the vendor
+        // would report.
         let arrivals_so_far: Vec<_> = arrivals.into_iter().filter(|(at, _)| *at <= arrived_at).collect();
         let Some(available) = history.counter.available_to(params, granted_at, now) else { continue };
         let remaining = remaining_at_vendor(&arrivals_so_far, arrived_at);

@@ -8,7 +8,8 @@ use tollgate_limiter::*;
 
 const NO_COUNTING_DELAY: u64 = 0;
 
-/// Creates a concurrency limit. A slot counts against the limit only after it has been held for `counts_after` nanoseconds.
+/// Creates a concurrency limit. A slot counts against the limit only after it has been held for
+/// `counts_after` nanoseconds.
 fn concurrency(slots: u32, counts_after: u64) -> Concurrency {
     Concurrency {
         lease_max: Nanos(100),
@@ -72,7 +73,8 @@ struct Holder {
     reclaim_at: u64,
 }
 
-/// The implementation under test (`slots`), and the reference model (`holders`, by slot index) that it must agree with.
+/// The implementation under test (`slots`), and the reference model (`holders`, by slot index) that it must
+/// agree with.
 struct Model {
     limit: Concurrency,
     slots: Slots,

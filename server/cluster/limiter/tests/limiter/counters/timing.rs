@@ -1,7 +1,8 @@
 //! Checks that `earliest`, `available` and `fresh_in` are exact, and that counters survive encoding.
 //!
-//! `earliest` returns the first time at which an amount fits into the limit, and `available` the amount that fits now. `fresh_in`
-//! returns the time until a counter behaves like a new counter. `most` is the largest amount that a limit can ever grant at once.
+//! `earliest` returns the first time at which an amount fits into the limit, and `available` the amount that
+//! fits now. `fresh_in` returns the time until a counter behaves like a new counter. `most` is the largest
+//! amount that a limit can ever grant at once.
 
 use proptest::prelude::*;
 use tollgate_limiter::counter::{RateCounter, most};
@@ -83,7 +84,8 @@ proptest! {
         let acts_like_new_after = |later: u64| {
             let at = history.now.after(Nanos(later));
             let capacity = most(&config.kind).unwrap();
-            // An open window whose calls were all refunded has full room, and differs only in when it closes after a call.
+            // An open window whose calls were all refunded has full room, and differs only in when it closes
+            // after a call.
             let full_again_after_next_call = |counter: &RateCounter| {
                 let mut counter = counter.clone();
                 let at = counter.earliest(config.params(), capacity, at)?;
@@ -94,7 +96,8 @@ proptest! {
                 && full_again_after_next_call(&history.counter) == full_again_after_next_call(&fresh)
         };
         let is_fresh = history.counter.fresh_in(config.params(), history.now).is_zero();
-        // A barely used first-request window differs from a new window only near its end, so try all times up to 400 ns.
+        // A barely used first-request window differs from a new window only near its end, so try all times up
+        // to 400 ns.
         prop_assert_eq!(is_fresh, (0..400).all(acts_like_new_after));
     }
 

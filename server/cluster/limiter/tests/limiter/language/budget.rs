@@ -4,8 +4,9 @@ use tollgate_limiter::{Budget, BudgetName, BudgetShare, LimitName, OpenHours, Sc
 
 use super::{Fields, Parsed, label, required};
 
-/// Parses a budget's name and settings, such as `crm consumers=crm/*,sync shares=daily:20..60 open=08:00-18:00`.
-/// The bare word `unbudgeted` makes it the budget of all consumers that no other budget names.
+/// Parses a budget's name and settings, such as `crm consumers=crm/*,sync shares=daily:20..60
+/// open=08:00-18:00`. The bare word `unbudgeted` makes it the budget of all consumers that no other budget
+/// names.
 pub fn budget(text: &str) -> Parsed<Budget> {
     let mut words = text.split(' ').filter(|word| !word.is_empty());
     let name = BudgetName::new(required(words.next(), "the budget's name")?)?;
@@ -26,7 +27,8 @@ pub fn budget(text: &str) -> Parsed<Budget> {
     Ok(budget)
 }
 
-/// Parses a share such as `daily:20..60`: the budget is guaranteed 20% of the limit `daily`, and may use at most 60%.
+/// Parses a share such as `daily:20..60`: the budget is guaranteed 20% of the limit `daily`, and may use at
+/// most 60%.
 fn share(text: &str) -> Parsed<BudgetShare> {
     let (limit, percents) = text.split_once(':').ok_or("shares are limit:reserve..ceiling")?;
     let (reserve, ceiling) = percents.split_once("..").ok_or("shares are limit:reserve..ceiling")?;

@@ -1,5 +1,5 @@
-//! Parses the golden script command `claim`. A proxy claims an OAuth refresh token so that no other proxy uses it at the same
-//! time.
+//! Parses the golden script command `claim`. A proxy claims an OAuth refresh token so that no other proxy
+//! uses it at the same time.
 
 use std::error::Error;
 
@@ -8,8 +8,8 @@ use tollgate_limiter::RefreshClaim;
 
 use super::parse::{duration, optional_arg, optional_arg_with, resource_name};
 
-/// Parses a command such as `claim crm grant=1 version=0 by=a for=70s`: proxy `a` claims the first refresh token (version 0) of
-/// OAuth grant 1 for 70 s.
+/// Parses a command such as `claim crm grant=1 version=0 by=a for=70s`: proxy `a` claims the first refresh
+/// token (version 0) of OAuth grant 1 for 70 s.
 pub fn refresh_claim(args: &mut ArgumentConsumer) -> Result<RefreshClaim, Box<dyn Error>> {
     Ok(RefreshClaim {
         resource: resource_name(args)?,

@@ -1,5 +1,5 @@
-//! Parses the golden script arguments about feedback, which is what a client reports about a vendor's response: the reports
-//! themselves, and the settings that decide how the limiter reacts.
+//! Parses the golden script arguments about feedback, which is what a client reports about a vendor's
+//! response: the reports themselves, and the settings that decide how the limiter reacts.
 
 use goldenscript::ArgumentConsumer;
 use tollgate_limiter::{
@@ -12,8 +12,9 @@ use super::{
     required, resource_name,
 };
 
-/// Parses a circuit breaker, such as `row=3 percent=50 minimum=4 window=10s open=5s max=20s probes=2 timeout=10s scope=key`. The
-/// thresholds `row` (consecutive failures) and `percent` (failure rate) are off if omitted. Other settings have their defaults.
+/// Parses a circuit breaker, such as `row=3 percent=50 minimum=4 window=10s open=5s max=20s probes=2
+/// timeout=10s scope=key`. The thresholds `row` (consecutive failures) and `percent` (failure rate) are off
+/// if omitted. Other settings have their defaults.
 pub fn breaker(text: &str) -> Parsed<CircuitBreaker> {
     let mut fields = fields(text);
     let default = CircuitBreaker::default();
@@ -38,8 +39,8 @@ pub fn breaker(text: &str) -> Parsed<CircuitBreaker> {
     Ok(breaker)
 }
 
-/// Parses `ramp=10s from=10 recovery=60s floor=10 trusted=50 longest=1min`. An omitted `ramp` is zero. Other omitted settings
-/// have their defaults.
+/// Parses `ramp=10s from=10 recovery=60s floor=10 trusted=50 longest=1min`. An omitted `ramp` is zero. Other
+/// omitted settings have their defaults.
 pub fn rules(text: &str) -> Parsed<FeedbackRules> {
     let mut fields = fields(text);
     let default = FeedbackRules::default();
@@ -56,7 +57,8 @@ pub fn rules(text: &str) -> Parsed<FeedbackRules> {
     Ok(rules)
 }
 
-/// Parses `report acme key=blue permit=p3 operation=search consumer=crm subject=jane outcome=server_error wait=5s`.
+/// Parses `report acme key=blue permit=p3 operation=search consumer=crm subject=jane outcome=server_error
+/// wait=5s`.
 pub fn report(args: &mut ArgumentConsumer) -> Parsed<Report> {
     Ok(Report {
         team: None,
@@ -78,8 +80,9 @@ pub fn call_id(args: &mut ArgumentConsumer) -> Parsed<Option<CallId>> {
     optional_arg_with(args, "call", |id| Ok(CallId::of(id)))
 }
 
-/// Parses a vendor's response, such as `wait=5s exhausted=search,daily told="daily:remaining=3,amount=100; search:amount=5"
-/// charged=30 concerns=operation,subject per_model=true`. Returns `None` if no argument describes a response.
+/// Parses a vendor's response, such as `wait=5s exhausted=search,daily told="daily:remaining=3,amount=100;
+/// search:amount=5" charged=30 concerns=operation,subject per_model=true`. Returns `None` if no argument
+/// describes a response.
 ///
 /// `spent_for=1h quota=500` says that a quota of 500 is used up, and resets in an hour.
 pub fn vendor_answer(args: &mut ArgumentConsumer) -> Parsed<Option<VendorAnswer>> {

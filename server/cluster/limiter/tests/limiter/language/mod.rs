@@ -1,6 +1,7 @@
 //! Runs the commands of the golden scripts on a limiter, and prints the results.
 //!
-//! A *golden script* is a file in `tests/scripts` with commands and their expected output. Typical commands are:
+//! A *golden script* is a file in `tests/scripts` with commands and their expected output. Typical commands
+//! are:
 //!
 //! ```text
 //! create acme "ten sliding_window amount=1000 period=10s"
@@ -8,49 +9,56 @@
 //! release p1 outcome=server_error status=503
 //! ```
 //!
-//! Below, capitals are placeholders, brackets mark optional arguments, and `a|b` is a choice. `p1` is the first permit that was
-//! granted, and a SPAN is a duration such as `10s`.
+//! Below, capitals are placeholders, brackets mark optional arguments, and `a|b` is a choice. `p1` is the
+//! first permit that was granted, and a SPAN is a duration such as `10s`.
 //!
 //! # Resources
 //!
 //! * `create RESOURCE "LIMIT"… [SETTINGS]` adds a resource. See `parse.rs` for limits and settings.
-//! * `update RESOURCE "LIMIT"… [SETTINGS] [generation=N]` replaces its definition. N is the version of the definition that the
-//!   caller expects to replace, by default the current one.
+//! * `update RESOURCE "LIMIT"… [SETTINGS] [generation=N]` replaces its definition. N is the version of the
+//!   definition that the caller expects to replace, by default the current one.
 //! * `delete RESOURCE [generation=N] [force=true]` removes it.
 //! * `pause RESOURCE [key=…] [for=SPAN] [reason=…]` stops grants for a while, or until `resume`.
-//! * `resume RESOURCE [key=…] [all_keys=false]` ends a pause and the effects of feedback. With `all_keys=false`, it affects only
-//!   the named key, as in the logs of old releases.
+//! * `resume RESOURCE [key=…] [all_keys=false]` ends a pause and the effects of feedback. With
+//!   `all_keys=false`, it affects only the named key, as in the logs of old releases.
 //! * `key RESOURCE KEY active|draining|disabled` sets the state of one of the vendor's API keys.
 //! * `usage RESOURCE [value=…]` shows the current usage.
 //! * `list` shows all resources, including those created from templates.
 //!
 //! # Permits
 //!
-//! * `acquire RESOURCE [operation=…] [cost=…]…` requests a permit. Each `or="…"` names an alternative resource. Requests with the
-//!   same `coalesce=KEY` are *coalesced*: they share one vendor call.
+//! * `acquire RESOURCE [operation=…] [cost=…]…` requests a permit. Each `or="…"` names an alternative
+//!   resource. Requests with the same `coalesce=KEY` are *coalesced*: they share one vendor call.
 //! * `acquire_from N RESOURCE or="…"…` tries only alternative N, where 0 is RESOURCE itself.
-//! * `refuse RESOURCE …` shows whether the leader could refuse such an `acquire` without writing to the log. It changes nothing.
+//! * `refuse RESOURCE …` shows whether the leader could refuse such an `acquire` without writing to the log.
+//!   It changes nothing.
 //! * `renew p1 [lease=…]` extends a lease.
 //! * `release p1 [outcome=…] [cost=…] [amounts=…]` ends a permit.
 //! * `serve RESOURCE [operation=…] calls=N each=SPAN` makes successful calls, one after another.
 //! * `release p1 result=TEXT [ttl=SPAN]` ends a coalesced call, and shares its result.
 //! * `invalidate RESOURCE key=…|prefix=…` drops the stored results of coalesced calls.
 //! * `give_back p1` returns a permit that its client never received.
-//! * `mark_silent p1` and `mark_alive p1` record that the heartbeats of the permit's worker have stopped or resumed.
+//! * `mark_silent p1` and `mark_alive p1` record that the heartbeats of the permit's worker have stopped or
+//!   resumed.
 //!
 //! # Feedback from the vendor
 //!
-//! * `report RESOURCE [key=…] [permit=p1] [outcome=…] [wait=…] [exhausted=…] [told=…]` reports a vendor's response, as `release`
-//!   also can: how long to wait, which limits are used up, and the vendor's own counts. See `feedback.rs`.
-//! * `wakes RESOURCE …` counts the groups of waiting requests that such a `report` would wake. It changes nothing.
-//! * `restrict RESOURCE pause|rate|slots|own_waits …` sets a restriction, as the feedback controller does. See `restriction.rs`.
+//! * `report RESOURCE [key=…] [permit=p1] [outcome=…] [wait=…] [exhausted=…]
+//!   [told=…]` reports a vendor's response, as `release` also can: how long to wait, which limits are used
+//!   up, and the vendor's own counts. See `feedback.rs`.
+//! * `wakes RESOURCE …` counts the groups of waiting requests that such a `report` would wake. It changes
+//!   nothing.
+//! * `restrict RESOURCE pause|rate|slots|own_waits …` sets a restriction, as the feedback controller does.
+//!   See `restriction.rs`.
 //!
 //! # Proxies
 //!
 //! * `watch RESOURCE` declares that a proxy caches the vendor's responses.
-//! * `write RESOURCE PREFIX… id=N [for=SPAN]` reports a call that changes cached data, and how long it may be in flight.
+//! * `write RESOURCE PREFIX… id=N [for=SPAN]` reports a call that changes cached data, and how long it may be
+//!   in flight.
 //! * `cache RESOURCE KEY` shows which cached responses are still valid.
-//! * `claim RESOURCE grant=N version=N by=PROXY` reserves an OAuth refresh token for one proxy. See `claim.rs`.
+//! * `claim RESOURCE grant=N version=N by=PROXY` reserves an OAuth refresh token for one proxy. See
+//!   `claim.rs`.
 //!
 //! # Time and the log
 //!
@@ -79,8 +87,9 @@ use self::parse::{
     duration, label, label_or_empty, optional_arg, optional_arg_with, permit, required, resource_name,
 };
 
-/// A limiter and the clock of its script. The limiter uses the latest log version. A script that begins with `rules N` selects
-/// log version N instead, to test that the Raft log of an older release still replays with the same results.
+/// A limiter and the clock of its script. The limiter uses the latest log version. A script that begins with
+/// `rules N` selects log version N instead, to test that the Raft log of an older release still replays with
+/// the same results.
 pub struct ScriptRunner {
     limiter: Limiter,
     stamp: Stamp,

@@ -1,10 +1,11 @@
 //! Parses the arguments of script commands into the limiter's types. An omitted argument has its default.
 //!
-//! A limit is `name kind [key=value]… [shadow]`, such as `"burst token_bucket capacity=10 refill=5/1s"`. Settings of a
-//! resource: `keys=`, `dispatch_tolerance=`, `settle_within=`, `known=` and `unknown=` operations.
+//! A limit is `name kind [key=value]… [shadow]`, such as `"burst token_bucket capacity=10 refill=5/1s"`.
+//! Settings of a resource: `keys=`, `dispatch_tolerance=`, `settle_within=`, `known=` and `unknown=`
+//! operations.
 //!
-//! A budget is `budget name [key=value]… [unbudgeted]`, such as
-//! `"budget crm consumers=crm/*,sync shares=daily:20..60 open=mon+tue@08:00-18:00,sat@10:00-12:00 zone=Europe/Berlin"`.
+//! A budget is `budget name [key=value]… [unbudgeted]`, such as `"budget crm consumers=crm/*,sync
+//! shares=daily:20..60 open=mon+tue@08:00-18:00,sat@10:00-12:00 zone=Europe/Berlin"`.
 
 #[path = "budget.rs"]
 mod budget;
@@ -125,7 +126,8 @@ pub fn key_state(text: &str) -> Parsed<KeyState> {
     })
 }
 
-/// Parses `result=TEXT ttl=SPAN`: the result of a vendor call, which the limiter shares with identical requests for `ttl`.
+/// Parses `result=TEXT ttl=SPAN`: the result of a vendor call, which the limiter shares with identical
+/// requests for `ttl`.
 pub fn result(args: &mut ArgumentConsumer) -> Parsed<Option<CallResult>> {
     let ttl = optional_arg_with(args, "ttl", duration)?.unwrap_or(CallResult::TTL_MIN);
     let bytes = optional_arg_with(args, "result", |text| Ok(ResultBytes::new(text.as_bytes())?))?;
@@ -183,8 +185,8 @@ fn alternative(text: &str) -> Parsed<Alternative> {
     Ok(alternative)
 }
 
-/// Parses `max_instances=`, which bounds how many instances a template may create. Returns `None` for an ordinary
-/// resource without that argument.
+/// Parses `max_instances=`, which bounds how many instances a template may create. Returns `None` for an
+/// ordinary resource without that argument.
 fn instance_rules(args: &mut ArgumentConsumer, name: &ResourceName) -> Parsed<Option<InstanceRules>> {
     let max = optional_arg(args, "max_instances")?;
     let default = InstanceRules::default();
@@ -192,7 +194,8 @@ fn instance_rules(args: &mut ArgumentConsumer, name: &ResourceName) -> Parsed<Op
     Ok((name.is_template() || max.is_some()).then_some(rules))
 }
 
-/// Parses the definition in a `create` or `update` command. Each positional argument after the name is a limit or a budget.
+/// Parses the definition in a `create` or `update` command. Each positional argument after the name is a
+/// limit or a budget.
 pub fn resource(args: &mut ArgumentConsumer) -> Parsed<Resource> {
     let name = resource_name(args)?;
     let mut limits = vec![];
@@ -306,7 +309,8 @@ fn limit_kind(kind: &str, fields: &mut Fields) -> Parsed<LimitKind> {
     })
 }
 
-/// Parses when a fixed window begins: `epoch`, `first_request`, `month:15:UTC`, `week:1:UTC`, or just a time zone for midnight.
+/// Parses when a fixed window begins: `epoch`, `first_request`, `month:15:UTC`, `week:1:UTC`, or just a time
+/// zone for midnight.
 fn anchor(text: &str) -> Parsed<Anchor> {
     let parts: Vec<&str> = text.split(':').collect();
     Ok(match parts[..] {

@@ -1,5 +1,6 @@
-//! Parses the golden script command `restrict`. A restriction temporarily pauses or slows a group of calls. In production, the
-//! leader's controller sets restrictions when vendor calls fail. Scripts have no controller, so they set restrictions directly.
+//! Parses the golden script command `restrict`. A restriction temporarily pauses or slows a group of calls.
+//! In production, the leader's controller sets restrictions when vendor calls fail. Scripts have no
+//! controller, so they set restrictions directly.
 
 use goldenscript::ArgumentConsumer;
 use tollgate_limiter::{
@@ -9,14 +10,17 @@ use tollgate_limiter::{
 
 use super::{Parsed, duration, label_or_empty, optional_arg, optional_arg_with, required, resource_name};
 
-/// Parses one of these commands. Each needs `for=SPAN`, and can select calls by `key=`, `operation=`, `consumer=` and `subject=`.
+/// Parses one of these commands. Each needs `for=SPAN`, and can select calls by `key=`, `operation=`,
+/// `consumer=` and `subject=`.
 ///
 /// * `restrict acme pause probe_in=1s gap=100ms [broken=true] [failing_for=20s]`
 /// * `restrict acme rate rate=4 full=10`, in units per second
 /// * `restrict acme slots limit=calls slots=2 full=5 [value=jane]`
-/// * `restrict acme own_waits`, after which a vendor's `Retry-After` by default delays only the call that received it
+/// * `restrict acme own_waits`, after which a vendor's `Retry-After` by default delays only the call that
+///   received it
 ///
-/// The limiter rejects a restriction that predates an edit or a resume. Scripts test that with `generation=` and `resumes=`.
+/// The limiter rejects a restriction that predates an edit or a resume. Scripts test that with `generation=`
+/// and `resumes=`.
 pub fn restrict(args: &mut ArgumentConsumer, limiter: &Limiter, stamp: Stamp) -> Parsed<Restrict> {
     let resource = resource_name(args)?;
     let now = stamp.cluster;

@@ -1,4 +1,5 @@
-//! Formats the limiter's results for the scripts. Each result is one line, so that the output reads as a trace.
+//! Formats the limiter's results for the scripts. Each result is one line, so that the output reads as a
+//! trace.
 
 use tollgate_limiter::{
     BudgetCause, BudgetFigures, CallScope, CircuitChange, CircuitState, CircuitStatus, CommandOutcome,
@@ -183,7 +184,8 @@ fn key_status(status: &KeyStatus) -> String {
     }
 }
 
-/// Describes a limit for which the vendor reported a different amount. The limit is "tightened" if it was lowered as a result.
+/// Describes a limit for which the vendor reported a different amount. The limit is "tightened" if it was
+/// lowered as a result.
 fn tightened(limit: &TightenedLimit) -> String {
     let TightenedLimit { limit, defined, amount, reported } = limit;
     let reported = reported

@@ -7,7 +7,8 @@ fn a_backup_from_a_recreated_cluster_is_not_mistaken_for_a_newer_backup_of_the_o
     let first_founding = || Some(Founding { at: wall_time(0), id: 1 });
     let second_founding = || Some(Founding { at: wall_time(50), id: 2 });
 
-    // Take a backup and return its header. `founding` identifies the cluster, and is `None` in the backups of older releases.
+    // Take a backup and return its header. `founding` identifies the cluster, and is `None` in the backups of
+    // older releases.
     let backup_header = |cluster: &Cluster, founding: Option<Founding>| {
         backup::check(&cluster.limiter.back_up(Source { founding, entry: 7, ..Source::default() })).unwrap()
     };
@@ -16,8 +17,8 @@ fn a_backup_from_a_recreated_cluster_is_not_mistaken_for_a_newer_backup_of_the_o
     let earlier = backup_header(&old, first_founding());
     let older_release_header = backup_header(&old, None);
 
-    // Both backups date from second 0. By second 100, the recreated cluster has higher totals than they do, so that only its
-    // age gives it away.
+    // Both backups date from second 0. By second 100, the recreated cluster has higher totals than they do,
+    // so that only its age gives it away.
     old.at_second(100).acquire("slots").unwrap_err();
     for resource in ["a", "b", "c"] {
         recreated
@@ -32,13 +33,14 @@ fn a_backup_from_a_recreated_cluster_is_not_mistaken_for_a_newer_backup_of_the_o
     assert!(!backup_header(&old, second_founding()).continues(&earlier));
     assert!(!backup_header(&old, None).continues(&earlier));
 
-    // Otherwise the later backup's cluster must have existed at second 0. A founding at second 50 rules that out, even with the
-    // totals and the cluster time of the old cluster.
+    // Otherwise the later backup's cluster must have existed at second 0. A founding at second 50 rules that
+    // out, even with the totals and the cluster time of the old cluster.
     assert!(backup_header(&old, first_founding()).continues(&older_release_header));
     assert!(!backup_header(&recreated, second_founding()).continues(&older_release_header));
     assert!(!backup_header(&old, second_founding()).continues(&older_release_header));
 
-    // If neither backup has a founding, cluster time gives the age. It is less than the 100 s between the backups.
+    // If neither backup has a founding, cluster time gives the age. It is less than the 100 s between the
+    // backups.
     assert!(!backup_header(&recreated, None).continues(&older_release_header));
 }
 

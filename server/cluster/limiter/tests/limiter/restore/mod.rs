@@ -1,7 +1,7 @@
 //! Tests of backups, and of a cluster's state after a restore.
 //!
-//! Most tests back up an `old` cluster at time 0, and restore the backup into a `new` cluster later. This file holds the
-//! shared fixtures.
+//! Most tests back up an `old` cluster at time 0, and restore the backup into a `new` cluster later. This
+//! file holds the shared fixtures.
 
 mod backup_files;
 mod restored_state;
@@ -35,7 +35,8 @@ struct Cluster {
     limiter: Limiter,
     created_at: i64,
     now: i64,
-    /// How far a restore has advanced the cluster's monotonic time. Later commands add this offset to their timestamps.
+    /// How far a restore has advanced the cluster's monotonic time. Later commands add this offset to their
+    /// timestamps.
     clock_offset: Nanos,
 }
 
@@ -142,7 +143,8 @@ fn single_slot() -> LimitKind {
     })
 }
 
-/// A month-old cluster whose resources `bucket` and `slots` are exhausted at midnight. Also returns the slot's permit.
+/// A month-old cluster whose resources `bucket` and `slots` are exhausted at midnight. Also returns the
+/// slot's permit.
 fn exhausted_cluster() -> (Cluster, PermitId) {
     let mut old = Cluster::created_at_second(-30 * DAY.cast_signed());
     old.define("bucket", one_call_per_1000s());

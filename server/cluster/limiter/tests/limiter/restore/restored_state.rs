@@ -1,4 +1,5 @@
-//! Tests the usage, pauses and permit ids of a `new` cluster that restores the backup of an `old` cluster, taken at second 0.
+//! Tests the usage, pauses and permit ids of a `new` cluster that restores the backup of an `old` cluster,
+//! taken at second 0.
 
 use super::*;
 
@@ -75,14 +76,16 @@ fn external_usage_restored_from_a_backup_is_cleared_when_the_vendor_reports_free
         let mut old = Cluster { limiter: Limiter::new(version), ..Cluster::created_at_second(0) };
         let window = SlidingWindow::new(100, Nanos::from_secs(DAY), 100);
         old.define("day", LimitKind::SlidingWindow(window));
-        // The vendor reports twice that nothing is left. The limiter trusts such a large drop only once it is confirmed.
+        // The vendor reports twice that nothing is left. The limiter trusts such a large drop only once it is
+        // confirmed.
         report_remaining(old.at_second(0), 0);
         report_remaining(old.at_second(0), 0);
         assert!(old.at_second(0).acquire("day").is_err());
 
         let mut new = Cluster::created_at_second(600);
         new.at_second(600).restore(&old.back_up(), WITHOUT_PAUSE);
-        // The vendor reported an empty quota before the backup. Now report 99 left, so that only Tollgate's own 3 calls count.
+        // The vendor reported an empty quota before the backup. Now report 99 left, so that only Tollgate's
+        // own 3 calls count.
         report_remaining(new.at_second(600), 99);
         let max_counters = 1;
         let usage = new.usage("day", max_counters);

@@ -1,5 +1,5 @@
-//! Tests how a restore covers the permits that the old cluster may have granted after the backup. It pauses each resource until
-//! that usage has expired, or debits the largest amount that could have been used.
+//! Tests how a restore covers the permits that the old cluster may have granted after the backup. It pauses
+//! each resource until that usage has expired, or debits the largest amount that could have been used.
 
 use super::*;
 
@@ -105,8 +105,8 @@ fn restoring_charges_a_daily_limit_for_the_maximum_possible_usage_since_the_back
     let counting_tokens = |limit| Limit { dimension: Some(Dimension::new("tokens").unwrap()), ..limit };
     let day = DAY.cast_signed();
 
-    // In the 65 s since the backup, the short limit allowed at most 7 windows of 100 calls. So the restore debits 700 from the
-    // daily limit, and pauses only for the short limit's 10 s.
+    // In the 65 s since the backup, the short limit allowed at most 7 windows of 100 calls. So the restore
+    // debits 700 from the daily limit, and pauses only for the short limit's 10 s.
     let case = RestoreCase::new(vec![short(), daily()]);
     assert_eq!(restore(case), RestoreEffect { paused_secs: 10, debited: vec![700] });
 
@@ -157,7 +157,8 @@ fn restoring_charges_a_daily_limit_for_the_maximum_possible_usage_since_the_back
 }
 
 proptest::proptest! {
-    /// Both clusters grant as many permits as they can: the old cluster until the restore, and the new cluster afterwards.
+    /// Both clusters grant as many permits as they can: the old cluster until the restore, and the new
+    /// cluster afterwards.
     #[test]
     #[ignore = "slow: run `just test-long`"]
     fn grants_before_and_after_a_restore_together_stay_within_the_daily_limit(
@@ -184,7 +185,8 @@ proptest::proptest! {
             std::iter::from_fn(|| cluster.at_second(at).acquire("crm").ok()).count()
         };
 
-        // A sliding window has room again between whole seconds, so the old cluster is asked ten times a second.
+        // A sliding window has room again between whole seconds, so the old cluster is asked ten times a
+        // second.
         let mut granted_by_old = 0;
         for tenths in 0..=restored_at_s * 10 {
             let fraction = Nanos(tenths.unsigned_abs() % 10 * NANOS_PER_SECOND / 10);

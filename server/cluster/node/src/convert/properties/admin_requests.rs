@@ -1,7 +1,8 @@
 //! Properties of administrative requests: key states, pauses, invalidations, work reports and members.
 //!
-//! The parser must either reject a random request with an error that names a field, or return a command with the request's
-//! values. That command must also round-trip: it is unchanged after it is encoded as CBOR and decoded.
+//! The parser must either reject a random request with an error that names a field, or return a command with
+//! the request's values. That command must also round-trip: it is unchanged after it is encoded as CBOR and
+//! decoded.
 
 use proptest::{prelude::*, test_runner::TestCaseError};
 use tollgate_definitions::message::duration as wire_duration;

@@ -1,6 +1,7 @@
 //! A resource definition is either rejected, or round-trips through a message and through a TOML file.
 //!
-//! The generators produce mostly valid values. In `prop_oneof!`, the number before `=>` is the weight of a choice.
+//! The generators produce mostly valid values. In `prop_oneof!`, the number before `=>` is the weight of a
+//! choice.
 
 use proptest::{option, prelude::*};
 use tollgate_definitions::{
@@ -156,7 +157,8 @@ prop_compose! {
     }
 }
 
-// `wire_resource` boxes this strategy and two more, because its strategies would otherwise overflow the test's stack.
+// `wire_resource` boxes this strategy and two more, because its strategies would otherwise overflow the
+// test's stack.
 prop_compose! {
     fn operations()(
         costs in prop::collection::vec(operation_cost(), 0..3),

@@ -1,7 +1,8 @@
 //! Property tests of request parsing, and the generators and checks that they share.
 //!
-//! Parsing must never panic or accept an invalid request. An error must name the invalid fields. An accepted value must be
-//! unchanged after it is encoded and decoded again, whether for the wire, a file or the Raft log.
+//! Parsing must never panic or accept an invalid request. An error must name the invalid fields. An accepted
+//! value must be unchanged after it is encoded and decoded again, whether for the wire, a file or the Raft
+//! log.
 
 mod admin_requests;
 mod definitions;
@@ -53,7 +54,8 @@ pub fn occasional_duration() -> impl Strategy<Value = Option<Duration>> {
     prop_oneof![12 => Just(None), 6 => allowed, 1 => duration()]
 }
 
-/// Generates mostly valid names, and sometimes any text that the normalisation of names (`visible`) leaves unchanged.
+/// Generates mostly valid names, and sometimes any text that the normalisation of names (`visible`) leaves
+/// unchanged.
 fn name() -> impl Strategy<Value = String> {
     let any = any::<String>().prop_filter("the name must be normalised", |name| visible(name) == *name);
     prop_oneof![30 => "[a-z][a-z0-9_-]{0,8}", 1 => any]
@@ -83,7 +85,8 @@ fn message_descriptor(message: &str) -> Option<&'static DescriptorProto> {
     files.flat_map(|file| &file.message_type).find(|descriptor| descriptor.name() == message)
 }
 
-/// Whether a path such as `feedback.status` or `amounts["tokens"]` names a field or a oneof of this API message.
+/// Whether a path such as `feedback.status` or `amounts["tokens"]` names a field or a oneof of this API
+/// message.
 pub fn is_field_of(message: &str, path: &str) -> bool {
     let Some(message) = message_descriptor(message) else { return false };
     let (name, rest) = path.split_at(path.find(['.', '[']).unwrap_or(path.len()));
@@ -91,7 +94,8 @@ pub fn is_field_of(message: &str, path: &str) -> bool {
         return rest.is_empty();
     }
     let Some(field) = message.field.iter().find(|field| field.name() == name) else { return false };
-    // Skip a list index or map key, such as `[0]`. Then check the rest of the path against the nested message.
+    // Skip a list index or map key, such as `[0]`. Then check the rest of the path against the nested
+    // message.
     let rest = match rest.strip_prefix('[') {
         Some(element) => element.split_once(']').map_or(element, |(_, rest)| rest),
         None => rest,
@@ -104,7 +108,8 @@ pub fn is_field_of(message: &str, path: &str) -> bool {
     }
 }
 
-/// Checks that the error is small, and names only fields of `message`. An unknown permit id yields `PERMIT_NOT_FOUND` instead.
+/// Checks that the error is small, and names only fields of `message`. An unknown permit id yields
+/// `PERMIT_NOT_FOUND` instead.
 fn check_error_names_field(failure: impl Into<Failure>, message: &str) -> Result<(), TestCaseError> {
     let failure: Failure = failure.into();
     let status = failure.into_status();

@@ -1,6 +1,7 @@
 //! Properties of the requests that acquire, renew and release permits, and of feedback reports.
 //!
-//! A request round-trips if the parsed command has its values, and is unchanged after it is encoded as CBOR and decoded.
+//! A request round-trips if the parsed command has its values, and is unchanged after it is encoded as CBOR
+//! and decoded.
 
 use std::collections::BTreeMap;
 
@@ -179,8 +180,9 @@ prop_compose! {
     }
 }
 
-/// Checks both products of interpreting a vendor's response. `answer`, the rate-limit data for the limiter, must be within the
-/// bounds of a log entry. `response`, which goes to the client, must not state a wait above the resource's maximum.
+/// Checks both products of interpreting a vendor's response. `answer`, the rate-limit data for the limiter,
+/// must be within the bounds of a log entry. `response`, which goes to the client, must not state a wait
+/// above the resource's maximum.
 fn check_bounds(
     answer: &VendorAnswer,
     response: Option<&v1::ReportFeedbackResponse>,
@@ -208,8 +210,9 @@ fn check_bounds(
     Ok(())
 }
 
-/// Whether the parsed `outcome` is consistent with the outcome that the client sent (`client_outcome`). If the request includes a
-/// vendor's response (`has_feedback`), that response may override any outcome except `NotSent`.
+/// Whether the parsed `outcome` is consistent with the outcome that the client sent (`client_outcome`). If
+/// the request includes a vendor's response (`has_feedback`), that response may override any outcome except
+/// `NotSent`.
 fn is_consistent_outcome(outcome: CallOutcome, client_outcome: v1::Outcome, has_feedback: bool) -> bool {
     match client_outcome {
         v1::Outcome::NotSent => outcome == CallOutcome::NotSent,
@@ -299,7 +302,8 @@ proptest! {
         if let Some(result) = release.result {
             prop_assert_eq!(Some(result.bytes.as_slice()), request.result.as_deref());
             prop_assert!((CallResult::TTL_MIN..=CallResult::TTL_MAX).contains(&result.ttl));
-            // A result needs one of these two outcomes. For an unanswered call, it is the limiter that refuses the result.
+            // A result needs one of these two outcomes. For an unanswered call, it is the limiter that
+            // refuses the result.
             prop_assert!(release.unanswered || matches!(release.outcome, CallOutcome::Ok | CallOutcome::ClientError));
         }
     }

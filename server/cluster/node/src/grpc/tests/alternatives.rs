@@ -51,7 +51,8 @@ async fn the_response_names_the_resource_that_granted_or_denied() {
     assert_eq!(acquire_and_describe(&node, request_with_fallback()).await, "granted by clearbit/acme");
     assert_eq!(acquire_and_describe(&node, with_id.clone()).await, "granted by apollo/acme");
 
-    // The denial names the alternative, because its three credits refill sooner than the main resource's token.
+    // The denial names the alternative, because its three credits refill sooner than the main resource's
+    // token.
     assert_eq!(acquire_and_describe(&node, request_with_fallback()).await, "denied by apollo/acme");
 
     let retry = v1::AcquirePermitRequest { attempt: 2, ..with_id };

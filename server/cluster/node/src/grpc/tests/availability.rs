@@ -56,7 +56,8 @@ async fn acquire_denied(node: &TestNode, key: &str) -> v1::DeniedPermit {
     }
 }
 
-/// Pauses one API key, or the whole resource if `key` is empty. Without a duration, the pause lasts until it is resumed.
+/// Pauses one API key, or the whole resource if `key` is empty. Without a duration, the pause lasts until it
+/// is resumed.
 async fn pause(node: &TestNode, key: &str, duration: Option<Duration>) -> v1::Resource {
     let name = NAME.into();
     let key = key.into();
@@ -181,7 +182,8 @@ async fn assert_rejected<T>(call: impl Future<Output = Result<Response<T>, Statu
 async fn the_retry_delay_of_a_paused_resource_ignores_leases_that_outlast_the_pause() {
     let (node, _) = node_with_two_keys().await;
 
-    // Take both slots of the key. Their leases last longer than the pause, but most calls release their slots early.
+    // Take both slots of the key. Their leases last longer than the pause, but most calls release their slots
+    // early.
     acquire_granted(&node, "blue").await;
     acquire_granted(&node, "blue").await;
     pause(&node, WHOLE_RESOURCE, Some(Duration { seconds: 20, nanos: 0 })).await;

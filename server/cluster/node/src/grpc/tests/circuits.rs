@@ -1,6 +1,7 @@
 //! Circuit breakers and reduced rates, tested against the real limiter.
 //!
-//! A resource's `conditions` list the circuits and reduced rates (`pace`) that currently restrict its API keys.
+//! A resource's `conditions` list the circuits and reduced rates (`pace`) that currently restrict its API
+//! keys.
 
 use tollgate_limiter::{
     CallScope, ClusterTime, Command, Epoch, Label, Observed, ReducedRate, ResourceName, Restrict, Restriction,
@@ -136,11 +137,13 @@ async fn resuming_a_resource_closes_the_circuits_of_all_its_keys() {
 
 #[tokio::test]
 async fn a_denial_caused_by_a_reduced_rate_explains_why_the_rate_was_reduced() {
-    // Reduce the key `blue` from 10 to 7 calls a second, as if the vendor had refused 4 of 6 calls. Rates are in millionths.
+    // Reduce the key `blue` from 10 to 7 calls a second, as if the vendor had refused 4 of 6 calls. Rates are
+    // in millionths.
     let observed = Observed { failed: 4, calls: 6, at: ClusterTime::default() };
     let restrict = Call::from(Command::from(Restrict {
         resource: ResourceName::new("vendor/acme").unwrap(),
-        // A restriction applies only to the state that it was computed for: here, a new resource that was never resumed.
+        // A restriction applies only to the state that it was computed for: here, a new resource that was
+        // never resumed.
         epoch: Epoch { generation: 1, resumes: 0 },
         calls: CallScope::of_key(Label::new("blue").unwrap()),
         restriction: Restriction::Rate(ReducedRate {
@@ -195,8 +198,8 @@ async fn the_resource_status_shows_whether_an_outage_or_a_pause_reduced_the_rate
         node.permits().report_feedback(timeout_report(&permit.permit_id)).await.unwrap();
     }
 
-    // Ask until the circuit lets a probe through. Each request advances the limiter's time by 1 ms. The probe's success then
-    // closes the circuit.
+    // Ask until the circuit lets a probe through. Each request advances the limiter's time by 1 ms. The
+    // probe's success then closes the circuit.
     let probe = loop {
         match acquire_decision(&node, "blue").await {
             Decision::Granted(probe) => break probe,

@@ -1,5 +1,6 @@
-//! Tests request coalescing through the API. Among requests with the same coalesce key, one client makes the vendor call and
-//! attaches the result to its release. The other clients receive that result instead of a permit.
+//! Tests request coalescing through the API. Among requests with the same coalesce key, one client makes the
+//! vendor call and attaches the result to its release. The other clients receive that result instead of a
+//! permit.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -11,7 +11,8 @@ pub(super) const DENIED_COST: u64 = 100;
 /// `reply_by_cost` fails a request with this cost, or a higher cost, with "resource not found".
 pub(crate) const NOT_FOUND_COST: u64 = 101;
 
-/// A replica that decides by cost. Below 100 it grants a permit whose id is the cost, at 100 it denies, and above 100 it fails.
+/// A replica that decides by cost. Below 100 it grants a permit whose id is the cost, at 100 it denies, and
+/// above 100 it fails.
 pub(crate) fn reply_by_cost(call: &Call) -> ScriptedReply {
     let Call::Command { command: Command::Acquire(acquire), .. } = call else { return reply_not_found(call) };
     let answer = match acquire.cost {
@@ -57,7 +58,8 @@ pub(crate) fn never_reply(_: &Call) -> ScriptedReply {
     None
 }
 
-/// A replica that leaves requests unanswered if they may wait, as if they were queued. `reply_by_cost` decides other calls.
+/// A replica that leaves requests unanswered if they may wait, as if they were queued. `reply_by_cost`
+/// decides other calls.
 pub(super) fn queue_waiters_forever(call: &Call) -> ScriptedReply {
     if call.wait().is_some() { None } else { reply_by_cost(call) }
 }

@@ -1,4 +1,5 @@
-//! The fast path of an acquire responds as the generated services do, byte for byte, and refuses malformed bodies.
+//! The fast path of an acquire responds as the generated services do, byte for byte, and refuses malformed
+//! bodies.
 
 use bytes::{BufMut, Bytes};
 use http::{HeaderMap, Request};

@@ -1,6 +1,7 @@
 //! Health over gRPC and HTTP, and reflection.
 //!
-//! A test begins a phase of the shutdown by cancelling its token: `draining` (still serving, but not ready) or `stopping`.
+//! A test begins a phase of the shutdown by cancelling its token: `draining` (still serving, but not ready)
+//! or `stopping`.
 
 use std::{cell::Cell, iter, sync::Arc};
 

@@ -93,7 +93,8 @@ async fn the_grpc_previous_rpc_attempts_header_is_added_to_the_attempt_number() 
         }
     };
 
-    // The library's retries are added to the stated attempt. If there are any, an unset attempt (0) counts as attempt 1.
+    // The library's retries are added to the stated attempt. If there are any, an unset attempt (0) counts as
+    // attempt 1.
     for (stated, library_retries, expected) in
         [(0, "0", 0), (0, "1", 2), (2, "3", 5), (1, "nonsense", 1), (0, "4294967295", u32::MAX)]
     {
@@ -255,8 +256,8 @@ async fn the_retry_delay_is_short_if_only_the_concurrency_limit_is_exhausted() {
     acquire_granted(&node).await;
     acquire_granted(&node).await;
 
-    // Both slots are taken, which gives a wait of 1 s. A cost of 100 also exceeds the 98 left of the daily limit, so it waits a
-    // day.
+    // Both slots are taken, which gives a wait of 1 s. A cost of 100 also exceeds the 98 left of the daily
+    // limit, so it waits a day.
     for (cost, seconds) in [(1, 1..2), (100, 80_000..100_000)] {
         let response = node.permits().acquire_permit(request_with_cost(cost)).await.unwrap().into_inner();
         let Some(Decision::Denied(denied)) = response.decision else {

@@ -1,5 +1,5 @@
-//! The test harness for the gRPC services. `TestNode` serves them over a real connection, but replaces the replica (Raft and the
-//! limiter) with a function that the test supplies.
+//! The test harness for the gRPC services. `TestNode` serves them over a real connection, but replaces the
+//! replica (Raft and the limiter) with a function that the test supplies.
 
 mod alternatives;
 mod assertions;
@@ -82,7 +82,8 @@ pub(crate) struct TestNode {
     pub(crate) unanswered_calls: Arc<Mutex<Vec<Unanswered>>>,
     /// Lets a test change the replica's status, such as the leader.
     status: watch::Sender<Status>,
-    /// Receives the requests and permits that the node asks the replica to clean up because their client has disconnected.
+    /// Receives the requests and permits that the node asks the replica to clean up because their client has
+    /// disconnected.
     abandoned: mpsc::UnboundedReceiver<Abandoned>,
     tasks: [JoinHandle<()>; 2],
 }

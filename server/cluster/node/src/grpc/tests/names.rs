@@ -42,7 +42,8 @@ async fn invisible_characters_and_outer_spaces_in_names_are_ignored() {
         matches!(decision, Some(Decision::Granted(_)))
     };
 
-    // Use up Ann's one call a minute. A denial below then proves that another spelling was recognised as the same subject.
+    // Use up Ann's one call a minute. A denial below then proves that another spelling was recognised as the
+    // same subject.
     assert!(is_granted("mail/acme", "send", "ann@acme.example", "").await);
     for subject in
         ["ann@acme.example ", "\tann@acme.example", "ann@\u{200b}acme.example", "\u{a0}ann@acme.example\n"]

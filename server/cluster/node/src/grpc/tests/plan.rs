@@ -1,5 +1,5 @@
-//! Tests `EstimateWork`, which predicts how long a bulk job would take, against the real limiter. The binding step or limit is
-//! the bottleneck that determines the duration.
+//! Tests `EstimateWork`, which predicts how long a bulk job would take, against the real limiter. The binding
+//! step or limit is the bottleneck that determines the duration.
 
 use prost_types::Duration;
 use tonic::{Code, Status};
@@ -67,8 +67,8 @@ async fn an_estimate_reports_the_duration_and_the_bottleneck_limit_of_each_step(
     let limits: Vec<&str> = plan.steps.iter().map(|step| step.limit.as_str()).collect();
     assert_eq!(limits, ["ten_seconds", "concurrent", "ten_seconds"]);
 
-    // Steps 0 and 2 share a limit. Their 50,250 calls take 265 windows, the last of which opens after 2,640 s, give or take the
-    // skew of clocks.
+    // Steps 0 and 2 share a limit. Their 50,250 calls take 265 windows, the last of which opens after 2,640
+    // s, give or take the skew of clocks.
     let first_step_seconds = seconds(plan.steps[0].duration);
     assert!((2_629.0..=2_641.0).contains(&first_step_seconds), "{first_step_seconds}");
 

@@ -41,8 +41,8 @@ fn stream_call() -> impl Strategy<Value = v1::StreamCall> {
     })
 }
 
-/// Checks that an `INVALID_FIELD` error names a field of one of the protobuf `messages`, and that any other error is in
-/// `REASONS_WITHOUT_FIELD`.
+/// Checks that an `INVALID_FIELD` error names a field of one of the protobuf `messages`, and that any other
+/// error is in `REASONS_WITHOUT_FIELD`.
 fn check_error_names_field(error: &v1::CallError, messages: &[&str]) -> Result<(), TestCaseError> {
     prop_assert!(!error.message.is_empty(), "{:?}", error);
     match error.reason.as_str() {
@@ -113,7 +113,8 @@ async fn check_each_call_is_answered(
     Ok(())
 }
 
-/// Checks that decisions keep the order of the requests, and that a batch rejects the same requests as a unary call.
+/// Checks that decisions keep the order of the requests, and that a batch rejects the same requests as a
+/// unary call.
 async fn check_each_request_is_decided(
     node: &TestNode,
     requests: Vec<v1::AcquirePermitRequest>,

@@ -112,7 +112,8 @@ async fn without_a_leader_a_batch_fails_as_a_whole() {
     });
     request.set_timeout(DEADLINE);
 
-    // Call the service directly. A gRPC client enforces the deadline too, and on a loaded machine it could time out first.
+    // Call the service directly. A gRPC client enforces the deadline too, and on a loaded machine it could
+    // time out first.
     let status = Permits::new(node.state.clone()).acquire_permits(request).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "NO_LEADER");
@@ -124,7 +125,8 @@ async fn an_expired_deadline_reports_an_unknown_outcome() {
     let mut request = Request::new(request_with_cost(1));
     request.set_timeout(Duration::from_millis(20));
 
-    // Call the service directly. A gRPC client enforces the deadline too, and on a loaded machine it could time out first.
+    // Call the service directly. A gRPC client enforces the deadline too, and on a loaded machine it could
+    // time out first.
     let status = Permits::new(node.state.clone()).acquire_permit(request).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "OUTCOME_UNKNOWN");

@@ -1,5 +1,6 @@
-//! Tests permit requests that state the HTTP method and path of the vendor call. The node matches these against the routes of the
-//! resource's preset (built-in vendor definition) to find the call's operation, cost and subject, and whether it is idempotent.
+//! Tests permit requests that state the HTTP method and path of the vendor call. The node matches these
+//! against the routes of the resource's preset (built-in vendor definition) to find the call's operation,
+//! cost and subject, and whether it is idempotent.
 
 use tollgate_limiter::{Acquire, LogVersion};
 
@@ -7,7 +8,8 @@ use super::*;
 
 const SEARCH: &str = "/crm/v3/objects/contacts/search?email=jane@example.com";
 
-/// Starts a leader with the resource `vendor/account`. `definition` is the resource's TOML, apart from its name.
+/// Starts a leader with the resource `vendor/account`. `definition` is the resource's TOML, apart from its
+/// name.
 async fn node_with_resource(definition: &str) -> TestNode {
     let node = TestNode::leader(real_limiter()).await;
     node.status.send_modify(|status| status.log_version = LogVersion::LATEST);
@@ -117,7 +119,8 @@ async fn a_retry_that_omits_the_method_and_path_gets_the_same_permit() {
     let with_request_id = |request| v1::AcquirePermitRequest { request_id: "one".into(), ..request };
     let first = acquire_granted(&node, with_request_id(request_for_route("POST", SEARCH))).await;
 
-    // Retry with the same request id, but without method and path, which simulates a node that does not apply routes.
+    // Retry with the same request id, but without method and path, which simulates a node that does not apply
+    // routes.
     let again = acquire_granted(&node, with_request_id(request_for_route("", ""))).await;
     assert_eq!((again.permit_id, again.replayed), (first.permit_id, true));
 }

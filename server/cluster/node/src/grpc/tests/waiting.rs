@@ -1,4 +1,5 @@
-//! Requests that wait in the queue: how long they may wait, which responses they get, and that they block no other calls.
+//! Requests that wait in the queue: how long they may wait, which responses they get, and that they block no
+//! other calls.
 
 use std::time::Duration;
 
@@ -205,7 +206,8 @@ async fn a_stream_at_its_limit_of_waiting_requests_still_reads_releases() {
 async fn shutdown_cancels_waiting_unary_requests() {
     let node = TestNode::leader(never_reply).await;
 
-    // With a request id, a retry could still receive a permit that the leader grants late, so the outcome is unknown.
+    // With a request id, a retry could still receive a permit that the leader grants late, so the outcome is
+    // unknown.
     for (request_id, reason) in [("", "SHUTTING_DOWN"), ("a", "OUTCOME_UNKNOWN")] {
         let request =
             v1::AcquirePermitRequest { request_id: request_id.into(), ..request_with_max_wait_secs(60) };
@@ -275,7 +277,8 @@ async fn a_batch_returns_its_granted_permits_even_if_one_request_is_still_waitin
 
 #[tokio::test]
 async fn cancelling_a_batch_gives_back_its_granted_permits() {
-    // Grant permits that never expire, so that the batch keeps waiting for its second request instead of responding early.
+    // Grant permits that never expire, so that the batch keeps waiting for its second request instead of
+    // responding early.
     let grant_without_expiry = |call: &Call| {
         let mut reply = reply_by_cost(call)?;
         if let Ok(Reply::Command { result, .. }) = &mut reply

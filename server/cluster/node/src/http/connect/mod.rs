@@ -44,7 +44,8 @@ pub fn refusal_response(headers: &HeaderMap, status: &Status) -> Response {
     }
 }
 
-/// Serves a Connect request: checks its HTTP method, path and content type, and passes it to the unary or streaming handler.
+/// Serves a Connect request: checks its HTTP method, path and content type, and passes it to the unary or
+/// streaming handler.
 async fn serve_call(State(state): State<SharedState>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if head.method != Method::POST {
@@ -70,8 +71,8 @@ async fn serve_call(State(state): State<SharedState>, request: Request) -> Respo
     }
 }
 
-/// Builds the error for an unsupported HTTP method or content type. The response header named `header` lists the `supported`
-/// values.
+/// Builds the error for an unsupported HTTP method or content type. The response header named `header` lists
+/// the `supported` values.
 fn unsupported(http: StatusCode, problem: String, header: HeaderName, supported: &str) -> Response {
     let mut response = error::response_with_http_status(http, &Status::invalid_argument(problem));
     let supported = HeaderValue::from_str(supported).expect("names of methods and types");

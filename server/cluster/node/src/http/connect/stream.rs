@@ -1,8 +1,9 @@
-//! Serves calls that stream in both directions over HTTP/2 in Connect, an RPC protocol that carries JSON or protobuf messages.
+//! Serves calls that stream in both directions over HTTP/2 in Connect, an RPC protocol that carries JSON or
+//! protobuf messages.
 //!
-//! Connect puts the same 5 bytes before each message as gRPC, and ends a stream with a message instead of trailers. So the gRPC
-//! service serves the stream, and its messages are translated one by one on their way: nothing is queued here, and
-//! back-pressure works as it does for gRPC.
+//! Connect puts the same 5 bytes before each message as gRPC, and ends a stream with a message instead of
+//! trailers. So the gRPC service serves the stream, and its messages are translated one by one on their way:
+//! nothing is queued here, and back-pressure works as it does for gRPC.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,5 @@
-//! Serves the dashboard on the client port. Its files are embedded in the binary, and it uses only the public HTTP API.
+//! Serves the dashboard on the client port. Its files are embedded in the binary, and it uses only the public
+//! HTTP API.
 
 use axum::{
     Router,
@@ -10,8 +11,8 @@ use http::{HeaderValue, header};
 
 use super::SharedState;
 
-/// The Content Security Policy. It forbids external resources, inline code and framing, so that injected text cannot run as a
-/// script.
+/// The Content Security Policy. It forbids external resources, inline code and framing, so that injected text
+/// cannot run as a script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -48,7 +49,8 @@ pub fn routes() -> Router<SharedState> {
     router
 }
 
-/// Whether the request is for a dashboard file. These files contain no cluster data, so they need no authentication.
+/// Whether the request is for a dashboard file. These files contain no cluster data, so they need no
+/// authentication.
 pub fn is_file_request(request: &Request) -> bool {
     FILES.iter().any(|(path, ..)| *path == request.uri().path())
 }
@@ -59,7 +61,8 @@ async fn serve(content_type: &'static str, text: &'static str) -> Response {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // Make browsers revalidate the files, so that they do not run an old cached script against an upgraded node.
+        // Make browsers revalidate the files, so that they do not run an old cached script against an
+        // upgraded node.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), text).into_response()

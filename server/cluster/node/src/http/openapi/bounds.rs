@@ -1,7 +1,8 @@
 //! The minimum and maximum values of request fields, for the OpenAPI document.
 //!
-//! `Message.field` bounds a number, a duration, or the length of a string, list or map. `Message.field[]` bounds the items of a
-//! list or the values of a map. A field without a row in `BOUNDS` accepts every value of its type.
+//! `Message.field` bounds a number, a duration, or the length of a string, list or map. `Message.field[]`
+//! bounds the items of a list or the values of a map. A field without a row in `BOUNDS` accepts every value
+//! of its type.
 
 use prost_reflect::FieldDescriptor;
 use tollgate_limiter::{
@@ -50,8 +51,9 @@ const PERIOD: Bounds = duration(PERIOD_MIN, PERIOD_MAX);
 const WAITERS: Bounds = number(1, Resource::MAX_WAITERS as u64);
 const CIRCUIT_TIME: Bounds = duration(CircuitBreaker::SHORTEST, CircuitBreaker::LONGEST);
 
-/// The minimum and maximum of each request field. Most rows use the limiter's own constants. Literal numbers are percentages,
-/// days of a month, or copies of bounds that `convert` checks; a test compares those copies with what the server accepts.
+/// The minimum and maximum of each request field. Most rows use the limiter's own constants. Literal numbers
+/// are percentages, days of a month, or copies of bounds that `convert` checks; a test compares those copies
+/// with what the server accepts.
 const BOUNDS: &[(&str, Bounds)] = &[
     // permit.proto
     ("AcquirePermitRequest.operation", LABEL),

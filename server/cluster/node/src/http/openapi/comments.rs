@@ -1,8 +1,10 @@
-//! The comments of the `.proto` files. They become the descriptions in the OpenAPI document, and affect nothing else.
+//! The comments of the `.proto` files. They become the descriptions in the OpenAPI document, and affect
+//! nothing else.
 
 use prost_reflect::FileDescriptor;
 
-/// Returns the comment above an element of a `.proto` file. `path` is the element's location in the file's descriptor.
+/// Returns the comment above an element of a `.proto` file. `path` is the element's location in the file's
+/// descriptor.
 pub fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let Some(source) = &file.file_descriptor_proto().source_code_info else { return String::new() };
     for location in &source.location {

@@ -1,5 +1,6 @@
-//! Widens schemas to the loose forms that the server accepts because forms and low-code tools send them: quoted numbers, numeric
-//! ids, and null or an empty string for an absent field. The first type of each schema is the preferred type.
+//! Widens schemas to the loose forms that the server accepts because forms and low-code tools send them:
+//! quoted numbers, numeric ids, and null or an empty string for an absent field. The first type of each
+//! schema is the preferred type.
 
 use serde_json::{Value, json};
 
@@ -17,8 +18,8 @@ pub fn value(mut schema: Value) -> Value {
         return schema;
     }
     let number_pattern = quoted_integer_pattern(schema["minimum"].as_f64(), schema["maximum"].as_f64());
-    // In JSON Schema, `pattern` applies only to strings, and `minimum` and `maximum` only to numbers. So the keywords added here
-    // restrict only the second type.
+    // In JSON Schema, `pattern` applies only to strings, and `minimum` and `maximum` only to numbers. So the
+    // keywords added here restrict only the second type.
     let second_type = match schema["type"].as_str() {
         Some("integer") => {
             schema["pattern"] = format!("^({number_pattern})$").into();
@@ -44,7 +45,8 @@ pub fn value(mut schema: Value) -> Value {
     schema
 }
 
-/// Widens an optional field's schema to accept an empty string, and also `null` in a JSON body. In a URL, `null` is ordinary text.
+/// Widens an optional field's schema to accept an empty string, and also `null` in a JSON body. In a URL,
+/// `null` is ordinary text.
 pub fn optional(mut schema: Value, location: Location) -> Value {
     // A reference to another schema is replaced by a list of alternatives, which keeps the description.
     let description = schema["description"].take();
@@ -80,14 +82,14 @@ pub fn optional(mut schema: Value, location: Location) -> Value {
     schema
 }
 
-/// Returns a regular expression for a quoted integer between `min` and `max`. The expression only counts digits, so it may
-/// reject valid numbers: for 1 to 500, it matches 1 to 99.
+/// Returns a regular expression for a quoted integer between `min` and `max`. The expression only counts
+/// digits, so it may reject valid numbers: for 1 to 500, it matches 1 to 99.
 fn quoted_integer_pattern(min: Option<f64>, max: Option<f64>) -> String {
     let min = min.unwrap_or(0.0);
     let max = max.unwrap_or(f64::INFINITY);
 
-    // Find the lengths at which all numbers are in range. The numbers with `n` digits after the leading digit run from 10^n to
-    // 10^(n + 1) - 1. The search stops at 19 digits in all, the length of the largest `i64`.
+    // Find the lengths at which all numbers are in range. The numbers with `n` digits after the leading digit
+    // run from 10^n to 10^(n + 1) - 1. The search stops at 19 digits in all, the length of the largest `i64`.
     let trailing_digits_min = (0..19).find(|n| 10_f64.powi(*n) >= min).unwrap_or(18);
     let lengths_in_range = (trailing_digits_min..19).take_while(|n| 10_f64.powi(n + 1) - 1.0 <= max).count();
     let zero_or = if min <= 0.0 { "0|" } else { "" };

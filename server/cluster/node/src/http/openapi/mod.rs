@@ -1,5 +1,6 @@
-//! `/openapi.json` describes the plain HTTP routes under `/v1`. Request schemas come from the protobuf descriptors, `bounds.rs`
-//! and `rules.rs`. Response schemas are inferred from the JSON that the server writes for sample messages.
+//! `/openapi.json` describes the plain HTTP routes under `/v1`. Request schemas come from the protobuf
+//! descriptors, `bounds.rs` and `rules.rs`. Response schemas are inferred from the JSON that the server
+//! writes for sample messages.
 
 mod bounds;
 mod comments;
@@ -30,7 +31,8 @@ use crate::version::VERSION;
 
 /// Serves the OpenAPI document, `/openapi.json`.
 pub async fn document(State(state): State<SharedState>, head: Parts) -> Response {
-    // The document depends on the node's presets, but a static cache is safe: outside tests, a process has only one node.
+    // The document depends on the node's presets, but a static cache is safe: outside tests, a process has
+    // only one node.
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
     let mut document = DOCUMENT.get_or_init(|| openapi(&API, &state.node.presets)).clone();
     servers::add(&mut document, &head, state.node.access.is_required());
@@ -59,7 +61,8 @@ pub fn openapi(api: &DescriptorPool, presets: &Presets) -> Value {
     })
 }
 
-/// Builds a route's OpenAPI operation object. Also adds the schemas of the request's nested messages to `schemas`.
+/// Builds a route's OpenAPI operation object. Also adds the schemas of the request's nested messages to
+/// `schemas`.
 fn operation(api: &DescriptorPool, route: &Route, schemas: &mut Schemas) -> Value {
     let request = requests::Request::for_method(api, route.grpc_method);
     let mut parameters: Vec<Value> =
@@ -75,7 +78,8 @@ fn operation(api: &DescriptorPool, route: &Route, schemas: &mut Schemas) -> Valu
     }
     if route.method == "put" {
         let schema = &mut operation["requestBody"]["content"]["application/json"]["schema"]["properties"];
-        // A client may send back a resource's read-only status fields. The server ignores them, so any value is valid.
+        // A client may send back a resource's read-only status fields. The server ignores them, so any value
+        // is valid.
         for field in STATUS_FIELDS {
             schema[field] = json!({ "description": "Ignored: the server adds it." });
         }

@@ -27,8 +27,8 @@ pub struct Schemas {
 /// Builds the OpenAPI parameters and request body of one gRPC method.
 pub struct Request {
     method: MethodDescriptor,
-    /// The protobuf message whose fields the HTTP request sets. This is usually the gRPC method's input. If the input only wraps
-    /// a resource definition, it is that definition.
+    /// The protobuf message whose fields the HTTP request sets. This is usually the gRPC method's input. If
+    /// the input only wraps a resource definition, it is that definition.
     message: MessageDescriptor,
 }
 
@@ -73,7 +73,8 @@ impl Request {
     }
 }
 
-/// Builds the JSON schema of a message without the fields in `left_out`. Adds the schemas of nested messages to `schemas`.
+/// Builds the JSON schema of a message without the fields in `left_out`. Adds the schemas of nested messages
+/// to `schemas`.
 fn message_schema(message: &MessageDescriptor, left_out: &[&str], schemas: &mut Schemas) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
@@ -134,8 +135,8 @@ fn value_schema(field: &FieldDescriptor, bounds: Option<Bounds>, schemas: &mut S
     let minimum = minimum_of(field, bounds);
     let maximum = |type_max: f64| bounds.map_or(type_max, |bounds| bounds.max.min(type_max));
     let schema = match field.kind() {
-        // Document durations as numbers of seconds. Strings such as `25s` are accepted too, but a generated client needs a single
-        // type.
+        // Document durations as numbers of seconds. Strings such as `25s` are accepted too, but a generated
+        // client needs a single type.
         _ if is_duration(field) => {
             json!({ "type": "number", "minimum": minimum, "maximum": maximum(TIME_MAX) })
         }
@@ -149,7 +150,8 @@ fn value_schema(field: &FieldDescriptor, bounds: Option<Bounds>, schemas: &mut S
             "minLength": u8::from(rules::is_never_empty(field)),
             "maxLength": bounds.map(|bounds| bounds.max as u64).or_else(|| rules::length_max(field)),
         }),
-        // Give bytes fields no JSON type, because a tool may pass the vendor's response body as JSON that it has already parsed.
+        // Give bytes fields no JSON type, because a tool may pass the vendor's response body as JSON that it
+        // has already parsed.
         Kind::Bytes => json!({ "maxLength": bounds.map(|bounds| bounds.max as u64) }),
         Kind::Uint32 => {
             json!({ "type": "integer", "minimum": minimum as u64, "maximum": maximum(u32::MAX.into()) as u64 })
@@ -163,8 +165,8 @@ fn value_schema(field: &FieldDescriptor, bounds: Option<Bounds>, schemas: &mut S
 
 /// The smallest number that a field accepts.
 fn minimum_of(field: &FieldDescriptor, bounds: Option<Bounds>) -> f64 {
-    // In a field without presence (one that is not `optional` or a message), protobuf cannot tell 0 from unset. There, 0 means
-    // absent: a required field must be at least 1, and any other may be 0.
+    // In a field without presence (one that is not `optional` or a message), protobuf cannot tell 0 from
+    // unset. There, 0 means absent: a required field must be at least 1, and any other may be 0.
     if field.supports_presence() {
         bounds.map_or(0.0, |bounds| bounds.min)
     } else if rules::is_required(field) {

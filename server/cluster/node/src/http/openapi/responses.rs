@@ -8,13 +8,15 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::http::descriptors::API;
 
-/// The number of samples for each nesting depth. It is enough to use every enum value and every field of a oneof.
+/// The number of samples for each nesting depth. It is enough to use every enum value and every field of a
+/// oneof.
 const VARIANTS: usize = 12;
 
 /// The samples are nested 0 to `DEPTHS - 1` levels deep. No message of the API is nested deeper.
 const DEPTHS: usize = 6;
 
-/// Infers the schema of the JSON that the function `to_json` produces from the protobuf message type named `message`.
+/// Infers the schema of the JSON that the function `to_json` produces from the protobuf message type named
+/// `message`.
 pub fn response_schema<M: Message + Default>(message: &str, to_json: impl Fn(&M) -> Json) -> Json {
     let descriptor =
         API.get_message_by_name(&format!("tollgate.v1.{message}")).expect("a message of the API");
@@ -29,11 +31,13 @@ pub fn response_schema<M: Message + Default>(message: &str, to_json: impl Fn(&M)
     schema_of(&samples)
 }
 
-/// Builds a sample message with all fields set, down to `depth` levels. `variant` selects the enum values and oneof fields.
+/// Builds a sample message with all fields set, down to `depth` levels. `variant` selects the enum values and
+/// oneof fields.
 fn sample_message(descriptor: &MessageDescriptor, variant: usize, depth: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {
-        // Set only one field of each oneof. A synthetic oneof is merely how protobuf represents an `optional` field.
+        // Set only one field of each oneof. A synthetic oneof is merely how protobuf represents an `optional`
+        // field.
         let oneof = field.containing_oneof().filter(|oneof| !oneof.is_synthetic());
         let is_chosen = match oneof {
             Some(oneof) => oneof.fields().nth(variant % oneof.fields().len()) == Some(field.clone()),

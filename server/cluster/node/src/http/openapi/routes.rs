@@ -1,7 +1,7 @@
 //! The table of the routes that the OpenAPI document describes.
 //!
-//! Response schemas are inferred from samples. `response_schema` builds samples of the named protobuf message, and converts them
-//! to JSON with the given function. `schema_of` takes JSON samples directly.
+//! Response schemas are inferred from samples. `response_schema` builds samples of the named protobuf
+//! message, and converts them to JSON with the given function. `schema_of` takes JSON samples directly.
 
 use serde_json::{Value, json};
 use tollgate_definitions::json as definition;
@@ -26,8 +26,8 @@ pub struct Route {
     pub response_schemas: fn() -> Vec<(u16, Value)>,
 }
 
-/// The documented routes. Values such as `"1-2"` and `"hubspot/acme"` are arbitrary samples: only their JSON types reach the
-/// document.
+/// The documented routes. Values such as `"1-2"` and `"hubspot/acme"` are arbitrary samples: only their JSON
+/// types reach the document.
 pub const ROUTES: [Route; 18] = [
     Route {
         path: "/v1/permits",

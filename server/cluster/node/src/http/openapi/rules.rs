@@ -39,12 +39,14 @@ pub const REQUIRED: &[&str] = &[
     "Concurrency.slots",
 ];
 
-/// The pattern of a resource name: segments of lower-case letters, digits, `.`, `_` and `-`, separated by slashes.
+/// The pattern of a resource name: segments of lower-case letters, digits, `.`, `_` and `-`, separated by
+/// slashes.
 const RESOURCE: &str = "^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$";
 /// Like [`RESOURCE`], but also accepts the name of a template, which ends in `/*`.
 const RESOURCE_OR_TEMPLATE: &str = r"^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*(/\*)?$";
 const RESOURCE_OR_TEMPLATE_OR_EMPTY: &str = r"^([a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*(/\*)?)?$";
-/// The pattern of an overview page token: a resource or template name with an optional urgency rank, such as `1:hubspot/acme`.
+/// The pattern of an overview page token: a resource or template name with an optional urgency rank, such as
+/// `1:hubspot/acme`.
 const OVERVIEW_PAGE_TOKEN: &str = r"^(([0-9]:)?[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*(/\*)?)?$";
 const TEMPLATE_OR_EMPTY: &str = r"^(([a-z0-9][a-z0-9._-]*/)+\*)?$";
 const LIMIT: &str = "^[a-z0-9][a-z0-9_-]*$";
@@ -95,11 +97,12 @@ fn absent_values(field: &FieldDescriptor) -> Value {
     }
 }
 
-/// Returns a JSON schema that matches messages in which the field is set, to a value that the server does not treat as absent.
+/// Returns a JSON schema that matches messages in which the field is set, to a value that the server does not
+/// treat as absent.
 fn field_is_set(field: &FieldDescriptor) -> Value {
     let is_object = matches!(field.kind(), Kind::Message(_)) && !field.is_list() && !is_duration(field);
-    // Require the field to have a value. For an object field, `"type": "object"` excludes the same values as `"not"` would, and
-    // tools that generate example requests handle it better.
+    // Require the field to have a value. For an object field, `"type": "object"` excludes the same values as
+    // `"not"` would, and tools that generate example requests handle it better.
     let has_value = if is_object {
         json!({ "type": "object" })
     } else {
@@ -151,8 +154,8 @@ pub fn cross_field_constraints(message: &MessageDescriptor) -> Value {
         "ReportFeedbackRequest" => {
             json!({ "anyOf": [is_set("outcome"), is_set("feedback")] })
         }
-        // A release may include the vendor call's `result`, for other clients to reuse. It may not if its `outcome` says that the
-        // call was refused or failed.
+        // A release may include the vendor call's `result`, for other clients to reuse. It may not if its
+        // `outcome` says that the call was refused or failed.
         "ReleasePermitRequest" => json!({
             "anyOf": [
                 { "not": { "anyOf": [is_set("result"), is_set("result_ttl")] } },

@@ -1,4 +1,5 @@
-//! Adds the server URL and the security scheme to the OpenAPI document. Tools that import the document need both to make calls.
+//! Adds the server URL and the security scheme to the OpenAPI document. Tools that import the document need
+//! both to make calls.
 
 use http::{header::HOST, request::Parts, uri::Authority};
 use serde_json::{Value, json};
@@ -20,8 +21,8 @@ pub fn add(document: &mut Value, head: &Parts, requires_tokens: bool) {
         if requires_tokens { json!([{ SCHEME: [] }]) } else { json!([{ SCHEME: [] }, {}]) };
 }
 
-/// Returns the base URL that the caller used. `X-Forwarded-Proto` is trusted, because forging it affects only the caller's own
-/// response.
+/// Returns the base URL that the caller used. `X-Forwarded-Proto` is trusted, because forging it affects only
+/// the caller's own response.
 fn url(head: &Parts) -> Option<String> {
     let host = match head.uri.authority() {
         Some(authority) => authority.clone(),

@@ -13,7 +13,8 @@ use crate::{grpc::MESSAGE_BYTES_MAX, status::Failure};
 
 /// Reads a request body of at most [`MESSAGE_BYTES_MAX`] bytes.
 pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Failure> {
-    // The decompression layer removes this header when it decodes a body, so any remaining encoding is unsupported.
+    // The decompression layer removes this header when it decodes a body, so any remaining encoding is
+    // unsupported.
     if let Some(encoding) = headers.get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity") {
         let problem = format_args!("has the content-encoding {encoding:?}: send it plain, or as gzip");
         return Err(Invalid::field("(message)", problem).into());

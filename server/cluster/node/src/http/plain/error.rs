@@ -1,4 +1,5 @@
-//! Errors of the plain HTTP routes (`/v1/...`): an HTTP status for tools, and a JSON body that explains the problem.
+//! Errors of the plain HTTP routes (`/v1/...`): an HTTP status for tools, and a JSON body that explains the
+//! problem.
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};

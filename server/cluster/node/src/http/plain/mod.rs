@@ -1,4 +1,5 @@
-//! Plain HTTP routes, for people and for tools without gRPC or Connect. They return the same JSON as the command line.
+//! Plain HTTP routes, for people and for tools without gRPC or Connect. They return the same JSON as the
+//! command line.
 
 pub(super) mod body;
 mod error;

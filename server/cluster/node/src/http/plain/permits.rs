@@ -74,8 +74,8 @@ pub async fn report(request: PlainRequest) -> PlainResult {
     Ok(respond(StatusCode::OK, &feedback_to_json(&answer)))
 }
 
-/// Converts the node's interpretation of a vendor response to JSON. `performed` says whether the vendor carried the call out, and
-/// `limited` whether it refused the call because of a rate limit.
+/// Converts the node's interpretation of a vendor response to JSON. `performed` says whether the vendor
+/// carried the call out, and `limited` whether it refused the call because of a rate limit.
 pub fn feedback_to_json(interpretation: &ReportFeedbackResponse) -> Value {
     json!({
         "performed": interpretation.verdict.and_then(|verdict| short_enum_name(verdict.performed().as_str_name())),
@@ -93,13 +93,15 @@ fn short_enum_name(name: &str) -> Option<String> {
     Some(word.to_ascii_lowercase())
 }
 
-/// Serves `ReportWork`, in which a client reports how its tasks and records ended. The node counts these outcomes in its metrics.
+/// Serves `ReportWork`, in which a client reports how its tasks and records ended. The node counts these
+/// outcomes in its metrics.
 pub async fn report_work(request: PlainRequest) -> PlainResult {
     let ReportWorkResponse {} = request.call("PermitService/ReportWork").await?;
     Ok(respond(StatusCode::OK, &json!({})))
 }
 
-/// Drops the stored results of vendor calls that clients share, for example when a webhook says that a record has changed.
+/// Drops the stored results of vendor calls that clients share, for example when a webhook says that a record
+/// has changed.
 pub async fn invalidate(request: PlainRequest) -> PlainResult {
     let answer: InvalidateResultsResponse = request.call("PermitService/InvalidateResults").await?;
     Ok(respond(StatusCode::OK, &json!({ "invalidated": answer.invalidated })))

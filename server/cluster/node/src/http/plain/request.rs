@@ -43,8 +43,8 @@ impl FromRequest<SharedState> for PlainRequest {
     }
 }
 
-/// Whether the request's `Content-Type` is JSON. Requiring JSON keeps out web pages of other sites, because a browser sends it
-/// only after a CORS preflight request.
+/// Whether the request's `Content-Type` is JSON. Requiring JSON keeps out web pages of other sites, because a
+/// browser sends it only after a CORS preflight request.
 fn is_json(headers: &HeaderMap) -> bool {
     let media_type =
         headers.get(CONTENT_TYPE).and_then(|media_type| media_type.to_str().ok()).unwrap_or_default();
@@ -67,7 +67,8 @@ impl PlainRequest {
         }
     }
 
-    /// Calls a gRPC method such as `PermitService/AcquirePermit`, with the fields of this HTTP request as its input.
+    /// Calls a gRPC method such as `PermitService/AcquirePermit`, with the fields of this HTTP request as its
+    /// input.
     pub async fn call<A: Message + Default>(&self, method: &str) -> Result<A, Error> {
         self.call_with_json(method, &Value::Object(self.fields.clone())).await
     }

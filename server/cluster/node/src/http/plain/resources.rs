@@ -69,8 +69,8 @@ async fn fetch_explanation(request: &PlainRequest, name: &str) -> Result<Explana
     }
 }
 
-/// Creates or updates a resource. If the request states the `generation` (version number) that the client read, the update fails
-/// if the resource has changed since.
+/// Creates or updates a resource. If the request states the `generation` (version number) that the client
+/// read, the update fails if the resource has changed since.
 pub async fn put(mut request: PlainRequest) -> PlainResult {
     let name = writable_name(&request.head.uri)?;
     request.set_path_field("name", &name)?;
@@ -97,7 +97,8 @@ pub async fn put(mut request: PlainRequest) -> PlainResult {
     Ok(respond(status, &definition::write(&stored)))
 }
 
-/// Whether the request names the version that it expects. Null, an empty string and 0 do not count: no resource has version 0.
+/// Whether the request names the version that it expects. Null, an empty string and 0 do not count: no
+/// resource has version 0.
 fn states_generation(request: &PlainRequest) -> bool {
     let absent = [json!(null), json!(""), json!(0), json!("0")];
     request.fields.get("generation").is_some_and(|stated| !absent.contains(stated))
@@ -135,7 +136,8 @@ fn read_only_error() -> Error {
     Error::method_not_allowed("GET, HEAD", problem)
 }
 
-/// Splits the path into the resource name and the requested view. A name that itself ends in `/usage` is written `…%2Fusage`.
+/// Splits the path into the resource name and the requested view. A name that itself ends in `/usage` is
+/// written `…%2Fusage`.
 fn parse_path(uri: &Uri) -> (String, View) {
     let rest = uri.path().strip_prefix(PATH_PREFIX).unwrap_or_default();
     let (name, view) = match rest.rsplit_once('/') {

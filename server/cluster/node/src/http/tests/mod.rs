@@ -38,7 +38,8 @@ impl HttpServer {
         HttpServer::from(TestNode::leader(replica).await)
     }
 
-    /// Sends a request. Returns the response's status, headers and JSON body, which is null if the body is empty.
+    /// Sends a request. Returns the response's status, headers and JSON body, which is null if the body is
+    /// empty.
     async fn send(
         &self,
         method: Method,

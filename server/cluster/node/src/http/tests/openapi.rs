@@ -68,7 +68,8 @@ fn the_permit_request_schema_states_the_bounds_and_patterns_of_its_fields() {
     assert!(!schemas.contains(":null"), "an unknown bound must be omitted, not null");
 }
 
-/// Forms send null or an empty string for an omitted field. The server must accept these wherever the schema does.
+/// Forms send null or an empty string for an omitted field. The server must accept these wherever the schema
+/// does.
 #[test]
 fn the_server_accepts_every_null_or_empty_value_that_the_openapi_schema_allows() {
     let document = openapi(&API, Presets::embedded());

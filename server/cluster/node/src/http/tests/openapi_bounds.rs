@@ -1,4 +1,5 @@
-//! Tests that the bounds in `/openapi.json` match what the server enforces, and do not depend on comments in the `.proto` files.
+//! Tests that the bounds in `/openapi.json` match what the server enforces, and do not depend on comments in
+//! the `.proto` files.
 
 use prost_reflect::DescriptorPool;
 use serde_json::json;
@@ -26,8 +27,8 @@ fn changing_proto_comments_changes_only_the_descriptions_in_the_openapi_document
     }
 }
 
-/// Removes all `description` texts from a document. A `description` that is an object stays, because it is the schema of the
-/// field `Resource.description`.
+/// Removes all `description` texts from a document. A `description` that is an object stays, because it is
+/// the schema of the field `Resource.description`.
 fn without_descriptions(value: &Value) -> Value {
     match value {
         Value::Object(object) => object
@@ -46,7 +47,8 @@ fn the_schema_limits_a_reported_vendor_response_body_to_8_kib() {
     assert_eq!(document["components"]["schemas"]["VendorFeedback"]["properties"]["body"]["maxLength"], 8192);
 }
 
-/// `openapi/bounds.rs` repeats some bounds of the request validation (`convert`) as literals. This test keeps the copies equal.
+/// `openapi/bounds.rs` repeats some bounds of the request validation (`convert`) as literals. This test keeps
+/// the copies equal.
 #[tokio::test]
 async fn the_server_enforces_the_exact_maximums_in_the_openapi_document() {
     let server = HttpServer::leader(reply_by_cost).await;

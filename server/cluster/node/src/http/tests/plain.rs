@@ -63,7 +63,8 @@ async fn an_invalid_permit_request_gets_a_400_that_identifies_the_field() {
     assert!(server.node.replica_calls.lock().is_empty());
 }
 
-/// A value that is never valid gets 400. A value that conflicts with the resource or with other fields gets 409.
+/// A value that is never valid gets 400. A value that conflicts with the resource or with other fields
+/// gets 409.
 #[tokio::test]
 async fn a_field_value_that_conflicts_with_the_resource_definition_gets_409() {
     let violation = || Violation::new("lease", "must be 1 ms to 10 min");

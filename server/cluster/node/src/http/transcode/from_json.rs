@@ -1,7 +1,8 @@
 //! Transcodes JSON to protobuf.
 //!
-//! The serde visitors here write protobuf bytes while they parse. Clients never see their error messages: after an error, the
-//! caller parses the JSON again with a slower reader, which accepts looser forms (`25` for `"25s"`) and explains errors.
+//! The serde visitors here write protobuf bytes while they parse. Clients never see their error messages:
+//! after an error, the caller parses the JSON again with a slower reader, which accepts looser forms (`25`
+//! for `"25s"`) and explains errors.
 
 use std::fmt;
 
@@ -42,8 +43,8 @@ impl<'de> Visitor<'de> for MessageReader<'_> {
             let value = ValueReader { number: *number, kind, shape: *shape, protobuf: self.protobuf };
             let presence = entries.next_value_seed(value)?;
             if presence == Presence::Set {
-                // Reject a duplicate field, or a second field of a oneof. `seen_fields` has one bit for each field that is
-                // already set.
+                // Reject a duplicate field, or a second field of a oneof. `seen_fields` has one bit for each
+                // field that is already set.
                 if seen_fields & field.excludes != 0 {
                     return Err(A::Error::custom("only one field of a oneof can be set"));
                 }
@@ -207,7 +208,8 @@ impl<'de> Visitor<'de> for ValueReader<'_> {
     }
 }
 
-/// Writes `key` and the next value of `entries` as a map entry: a message with the key in field 1 and the value in field 2.
+/// Writes `key` and the next value of `entries` as a map entry: a message with the key in field 1 and the
+/// value in field 2.
 fn write_map_entry<'de, A: MapAccess<'de>>(
     key: &str,
     kind: &Kind,

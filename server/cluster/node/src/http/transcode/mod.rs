@@ -1,8 +1,9 @@
-//! Transcodes API messages directly between protobuf and the protobuf JSON mapping. An intermediate tree of values would cost many
-//! times more than deciding on a permit.
+//! Transcodes API messages directly between protobuf and the protobuf JSON mapping. An intermediate tree of
+//! values would cost many times more than deciding on a permit.
 //!
-//! Both directions follow the descriptors. Only canonical JSON takes this fast path. Looser forms (`25` for `"25s"`, `high` for
-//! `PRIORITY_HIGH`) and invalid input fall back to the slower, lenient JSON reader, which also explains errors.
+//! Both directions follow the descriptors. Only canonical JSON takes this fast path. Looser forms (`25` for
+//! `"25s"`, `high` for `PRIORITY_HIGH`) and invalid input fall back to the slower, lenient JSON reader, which
+//! also explains errors.
 
 mod from_json;
 mod schema;
@@ -16,7 +17,8 @@ use tower::BoxError;
 
 use self::schema::SCHEMA;
 
-/// Transcodes a JSON message to protobuf. Returns `None` if the JSON is not in the canonical protobuf JSON form.
+/// Transcodes a JSON message to protobuf. Returns `None` if the JSON is not in the canonical protobuf JSON
+/// form.
 pub fn from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Vec<u8>> {
     let mut protobuf = Vec::with_capacity(json.len());
     from_json::read(SCHEMA.message(descriptor), json, &mut protobuf).ok()?;

@@ -35,8 +35,8 @@ pub struct Field {
     pub kind: Kind,
     /// Whether the field is a single value, a list or a map.
     pub shape: Shape,
-    /// A bit mask of the fields that must not precede this field in a JSON object: the field itself, which would be a duplicate,
-    /// and the other fields of its oneof.
+    /// A bit mask of the fields that must not precede this field in a JSON object: the field itself, which
+    /// would be a duplicate, and the other fields of its oneof.
     pub excludes: u128,
     /// The single bit that represents this field in a bit mask of the message's fields, such as `excludes`.
     pub bit: u128,

@@ -16,7 +16,8 @@ use super::schema::{Field, Kind, Message, SCHEMA, Shape};
 /// The field number of the key within a map entry.
 const MAP_KEY_FIELD: u32 = 1;
 
-/// Appends a message's JSON to `json`. Relies on how prost encodes: unset fields are omitted, and a list's entries are contiguous.
+/// Appends a message's JSON to `json`. Relies on how prost encodes: unset fields are omitted, and a list's
+/// entries are contiguous.
 pub fn write(message: &Message, mut protobuf: &[u8], json: &mut Vec<u8>) -> Result<(), BoxError> {
     json.push(b'{');
     let mut previous_field: Option<&Field> = None;
@@ -43,7 +44,8 @@ pub fn write(message: &Message, mut protobuf: &[u8], json: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-/// Writes the JSON between the previous value and a value of `field`: a comma within a list or map, or else text such as `],"key":`.
+/// Writes the JSON between the previous value and a value of `field`: a comma within a list or map, or else
+/// text such as `],"key":`.
 fn write_prefix(field: &Field, previous_field: Option<&Field>, json: &mut Vec<u8>) {
     if let Some(previous_field) = previous_field {
         if previous_field.number == field.number {
@@ -88,7 +90,8 @@ fn write_packed_list(kind: &Kind, mut values: &[u8], json: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-/// Writes a map entry. On the wire it is a message with a key and a value, and each is omitted if it has the default value.
+/// Writes a map entry. On the wire it is a message with a key and a value, and each is omitted if it has the
+/// default value.
 fn write_map_entry(kind: &Kind, mut entry: &[u8], json: &mut Vec<u8>) -> Result<(), BoxError> {
     let mut key: &[u8] = &[];
     let mut value = None;
@@ -104,7 +107,8 @@ fn write_map_entry(kind: &Kind, mut entry: &[u8], json: &mut Vec<u8>) -> Result<
     }
     write_text(key, json)?;
     json.push(b':');
-    // For a missing value, decode a single zero byte, which is both the number 0 and an empty length-delimited value.
+    // For a missing value, decode a single zero byte, which is both the number 0 and an empty
+    // length-delimited value.
     write_value(kind, &mut value.unwrap_or(&[0]), json)
 }
 

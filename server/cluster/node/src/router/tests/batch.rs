@@ -40,8 +40,8 @@ async fn a_batch_retries_only_calls_that_were_redirected_or_are_safe_to_repeat()
         Some(LEADER),
         [final_reply(), redirect, unknown(), unknown(), final_reply(), final_reply()],
     );
-    // Call 0 succeeds, and call 1 is redirected to node 3. Calls 2 and 3 have unknown outcomes, but only call 2 has a request id,
-    // which makes it safe to retry.
+    // Call 0 succeeds, and call 1 is redirected to node 3. Calls 2 and 3 have unknown outcomes, but only call
+    // 2 has a request id, which makes it safe to retry.
     let calls = [query(), Call::RemoveMember(9), acquire(Some("a")), acquire(NO_REQUEST_ID)];
     let mut batch = send_batch(&router, calls);
     assert_eq!(
@@ -89,7 +89,8 @@ async fn a_call_can_be_cancelled_in_its_first_attempt_or_in_a_retry() {
         router_with_replies(Some(LEADER), [Err(ReplicaError::NotLeader { leader: None })]);
     let mut batch = send_batch(&router, [query(), query()]);
 
-    // A batch makes progress only when polled. The first poll starts the retry of call 0, and the second sends it.
+    // A batch makes progress only when polled. The first poll starts the retry of call 0, and the second
+    // sends it.
     assert!(batch.next().now_or_never().is_none());
     tokio::time::sleep(RETRY_PAUSE * 2).await;
     assert!(batch.next().now_or_never().is_none());
@@ -140,7 +141,8 @@ async fn cancelling_all_waiting_requests_does_not_cancel_any_request_twice() {
             query(),
         ],
     );
-    // Poll once, so that calls 0 and 1 are being retried, while calls 2 and 3 are still in their first attempt.
+    // Poll once, so that calls 0 and 1 are being retried, while calls 2 and 3 are still in their first
+    // attempt.
     assert!(batch.next().now_or_never().is_none());
     batch.canceller(0).cancel();
     let cancelled: Vec<_> = batch.cancel_waiting().into_iter().map(|(call, _)| call.id).collect();

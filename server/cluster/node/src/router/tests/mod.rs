@@ -65,7 +65,8 @@ impl CancellationHandler for NoopHandler {
     fn give_back(&self, _: PermitId) {}
 }
 
-/// Creates the router of node 1. Forwarded calls get `scripted_replies` in order, and any further calls get no reply.
+/// Creates the router of node 1. Forwarded calls get `scripted_replies` in order, and any further calls get
+/// no reply.
 fn router_with_replies(
     leader: Option<NodeId>,
     scripted_replies: impl IntoIterator<Item = ReplyResult>,
@@ -284,8 +285,8 @@ async fn the_waiting_time_sent_to_the_leader_includes_the_time_spent_without_a_l
     let reported: Vec<_> = peers.forwarded.lock().iter().map(|(_, call)| waited_for(call)).collect();
     let [first, second] = reported[..] else { panic!("{reported:?}") };
 
-    // The attempts start after 1 s and 7 s, and the request had already waited for 1 s on arrival. Allow 20 ms for the retry
-    // pause and timer rounding.
+    // The attempts start after 1 s and 7 s, and the request had already waited for 1 s on arrival. Allow 20
+    // ms for the retry pause and timer rounding.
     for (reported, seconds) in [(first, 2), (second, 8)] {
         let error_nanos = reported.as_nanos().abs_diff(Nanos::from_secs(seconds).as_nanos());
         assert!(error_nanos <= 20_000_000, "{reported} instead of {seconds} s");

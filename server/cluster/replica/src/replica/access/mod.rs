@@ -1,8 +1,10 @@
-//! Authorises calls that carry an access token. Any node authenticates the caller, but only the leader authorises the call,
-//! because only the leader is sure to know all acknowledged revocations. The exception is a work report, which only feeds the metrics.
+//! Authorises calls that carry an access token. Any node authenticates the caller, but only the leader
+//! authorises the call, because only the leader is sure to know all acknowledged revocations. The exception
+//! is a work report, which only feeds the metrics.
 //!
-//! A caller learns nothing about objects that its token does not cover. A call that names such a resource is rejected whether or
-//! not the resource exists. Permits of unrelated tokens are treated as ended ([`ownership`]).
+//! A caller learns nothing about objects that its token does not cover. A call that names such a resource is
+//! rejected whether or not the resource exists. Permits of unrelated tokens are treated as ended
+//! ([`ownership`]).
 //!
 //! The checks also modify the call: they fill in the caller's
 //! team, and narrow listings to the resources that the token covers.
@@ -21,8 +23,8 @@ use crate::{
     machine::Machine,
 };
 
-/// The reply to a call that failed authorisation. It is `Ok` where the rejection must look like an ordinary result, such as
-/// "this permit has ended".
+/// The reply to a call that failed authorisation. It is `Ok` where the rejection must look like an ordinary
+/// result, such as "this permit has ended".
 pub type Rejection = Box<Result<Reply, ReplicaError>>;
 
 /// The state from which calls are authorised.
@@ -32,7 +34,8 @@ pub struct Access<'a> {
 }
 
 impl Access<'_> {
-    /// Authorises a call for the token `id`. Returns the call, restricted to the token's scope, or the reply that rejects it.
+    /// Authorises a call for the token `id`. Returns the call, restricted to the token's scope, or the reply
+    /// that rejects it.
     pub fn authorise(&self, id: TokenId, mut call: Call, now: WallTime) -> Result<Call, Rejection> {
         let token = self.valid_token(id, now).ok_or_else(|| Box::new(Err(ReplicaError::TokenEnded)))?;
         let team = self.machine.limiter().tokens().team(id);
@@ -96,8 +99,8 @@ impl Access<'_> {
                 self.check_report(token, team, report)
             }
             Command::InvalidateResults(request) => {
-                // Drop only the team's own cached results, unless the caller is an administrator or the log version predates
-                // teams.
+                // Drop only the team's own cached results, unless the caller is an administrator or the log
+                // version predates teams.
                 let has_teams = self.machine.log_version() >= LogVersion::TEAMS;
                 request.team = (has_teams && !token.permissions.administration).then_some(team);
                 check_on_resource(token, administration_or_permits(token), &request.resource)
@@ -124,7 +127,8 @@ impl Access<'_> {
             Command::Restore(_) | Command::CreateToken(_) | Command::RevokeToken(_) => {
                 check_cluster_wide(token, Administration)
             }
-            // Clients never send the next commands. To be safe, they also need administration rights on all resources.
+            // Clients never send the next commands. To be safe, they also need administration rights on all
+            // resources.
             Command::MarkSilent(_)
             | Command::MarkAlive(_)
             | Command::Restrict(_)
@@ -134,8 +138,8 @@ impl Access<'_> {
     }
 }
 
-/// Checks the token's permission for a query. A listing is narrowed to the token's resources by setting its filter, `within`.
-/// An empty filter lists everything.
+/// Checks the token's permission for a query. A listing is narrowed to the token's resources by setting its
+/// filter, `within`. An empty filter lists everything.
 fn check_and_restrict_query(token: &Token, team: TokenId, query: &mut Query) -> Result<(), Rejection> {
     use Permission::{Administration, Reading};
     match query {
@@ -158,8 +162,8 @@ fn check_and_restrict_query(token: &Token, team: TokenId, query: &mut Query) -> 
                 None => check_permission(token, Reading),
             }
         }
-        // The audit log names other tokens and their addresses, so read permission suffices only if it covers all
-        // resources.
+        // The audit log names other tokens and their addresses, so read permission suffices only if it covers
+        // all resources.
         Query::Audit(_) if token.covers_everything() && token.permissions.reading => Ok(()),
         Query::Audit(query) => {
             if !token.covers_everything() {
@@ -179,20 +183,20 @@ fn check_and_restrict_query(token: &Token, team: TokenId, query: &mut Query) -> 
     }
 }
 
-/// Returns the permission to check when a token acts on existing permits or on shared vendor responses. Either `Administration`
-/// or `Permits` is enough.
+/// Returns the permission to check when a token acts on existing permits or on shared vendor responses.
+/// Either `Administration` or `Permits` is enough.
 fn administration_or_permits(token: &Token) -> Permission {
     if token.permissions.administration { Permission::Administration } else { Permission::Permits }
 }
 
-/// Returns the permission that a token needs to read definitions. Administration is enough, because changing a definition
-/// requires reading it.
+/// Returns the permission that a token needs to read definitions. Administration is enough, because changing
+/// a definition requires reading it.
 fn administration_or_reading(token: &Token) -> Permission {
     if token.permissions.administration { Permission::Administration } else { Permission::Reading }
 }
 
-/// Tags the command with the caller's team. The team then owns what the command creates, and its request ids cannot collide
-/// with those of another team.
+/// Tags the command with the caller's team. The team then owns what the command creates, and its request ids
+/// cannot collide with those of another team.
 fn tag_with_team(team: TokenId, call: &mut Call) {
     match call {
         Call::Command { command: Command::Acquire(acquire), .. } => {

@@ -1,14 +1,14 @@
 //! Decides which permits a token can access: the permits of its own team, or with the `administration`
-//! permission all permits on its resources. Permit ids are sequential and easy to guess, so any other permit is treated as if it
-//! had ended and been forgotten.
+//! permission all permits on its resources. Permit ids are sequential and easy to guess, so any other permit
+//! is treated as if it had ended and been forgotten.
 
 use tollgate_limiter::{CommandError, HeldSlot, Holder, PermitId, Report, Token, TokenId, seeded_bug};
 
 use super::{Access, Rejection};
 
 impl Access<'_> {
-    /// Checks that the token may renew and release the permit. A rejection may come from outdated state: the permit may have been
-    /// granted in a log entry that this node has not applied yet.
+    /// Checks that the token may renew and release the permit. A rejection may come from outdated state: the
+    /// permit may have been granted in a log entry that this node has not applied yet.
     pub fn check_permit(&self, token: &Token, team: TokenId, permit: PermitId) -> Result<(), Rejection> {
         let covers_all_consumers = token.consumers.is_empty();
         let is_unrestricted =
@@ -22,8 +22,8 @@ impl Access<'_> {
         }
     }
 
-    /// Checks a feedback report, and clears its permit id if the token may not access that permit. The reported vendor response
-    /// is still processed.
+    /// Checks a feedback report, and clears its permit id if the token may not access that permit. The
+    /// reported vendor response is still processed.
     pub fn check_report(&self, token: &Token, team: TokenId, report: &mut Report) -> Result<(), Rejection> {
         let Some(permit) = report.permit else { return Ok(()) };
         let limiter = self.machine.limiter();
@@ -41,8 +41,8 @@ impl Access<'_> {
         Ok(())
     }
 
-    /// In a list of held slots, hides the ids of the permits that the asking token cannot access. The slots stay listed, because
-    /// they are part of the resource's usage. A caller without a token sees all ids.
+    /// In a list of held slots, hides the ids of the permits that the asking token cannot access. The slots
+    /// stay listed, because they are part of the resource's usage. A caller without a token sees all ids.
     pub fn hide_foreign_permits(&self, held: &mut [HeldSlot], caller_token: Option<TokenId>) {
         let Some(id) = caller_token else { return };
         let limiter = self.machine.limiter();
@@ -65,8 +65,9 @@ impl Access<'_> {
             && (holder.team == Some(team) || self.ignores_teams(token, permit))
     }
 
-    /// Whether the token may access the permit regardless of which team owns it. That holds for administrators, and for permits
-    /// that were granted before the cluster was upgraded to a version with teams.
+    /// Whether the token may access the permit regardless of which team owns it. That holds for
+    /// administrators, and for permits that were granted before the cluster was upgraded to a version with
+    /// teams.
     fn ignores_teams(&self, token: &Token, permit: PermitId) -> bool {
         token.permissions.administration || self.machine.limiter().predates_teams(permit)
     }

@@ -1,7 +1,9 @@
-//! What the leader adds to applying a log entry: it replies to the callers, wakes the waiting queue, and runs the controller.
+//! What the leader adds to applying a log entry: it replies to the callers, wakes the waiting queue, and runs
+//! the controller.
 //!
-//! Most of the limiter's results are sent as they are. The leader adds the facts that the limiter cannot know: how long a request has waited, how
-//! many requests wait ahead of a denied request, and the original result of a retried release.
+//! Most of the limiter's results are sent as they are. The leader adds the facts that the limiter cannot
+//! know: how long a request has waited, how many requests wait ahead of a denied request, and the original
+//! result of a retried release.
 
 use raft::eraftpb::Entry as RaftEntry;
 use tollgate_control::Controller;
@@ -45,7 +47,8 @@ impl<C> Leader<C> {
         Ok(())
     }
 
-    /// Applies an entry with limiter commands. If this leader proposed the entry, also replies to the callers.
+    /// Applies an entry with limiter commands. If this leader proposed the entry, also replies to the
+    /// callers.
     fn apply_commands(
         &mut self,
         node: &mut Node<C>,
@@ -78,7 +81,8 @@ impl<C> Leader<C> {
         }
         self.report_to_queue(node, entry, &applied.results, &freed_capacity);
 
-        // Only the node that proposed the entry reports its calls, so that the metrics do not count them on every node.
+        // Only the node that proposed the entry reports its calls, so that the metrics do not count them on
+        // every node.
         if proposal.is_some() {
             for observation in node.monitor.record_vendor_calls(entry, &applied.results, &node.releases) {
                 node.observe(observation);
@@ -106,15 +110,16 @@ impl<C> Leader<C> {
         self.proposals.pop_front()
     }
 
-    /// Shows the log entry that was just applied to the controller. Its restrictions go into the next entry, ahead of the
-    /// requests that they may restrict.
+    /// Shows the log entry that was just applied to the controller. Its restrictions go into the next entry,
+    /// ahead of the requests that they may restrict.
     fn run_controller(&mut self, node: &Node<C>) {
         let restrictions = self.controller.observe(node.machine.limiter());
         if restrictions.is_empty() {
             return;
         }
         if node.disk_is_low {
-            // These restrictions never reach the log, so the controller must start again from those that are in force.
+            // These restrictions never reach the log, so the controller must start again from those that are
+            // in force.
             self.controller = Controller::default();
             return;
         }
@@ -122,7 +127,8 @@ impl<C> Leader<C> {
         self.waiters.wake_now();
     }
 
-    /// Sends each result of an applied proposal to the caller that waits for it. Takes the results out of `applied`.
+    /// Sends each result of an applied proposal to the caller that waits for it. Takes the results out of
+    /// `applied`.
     fn reply_to_callers(
         &mut self,
         node: &mut Node<C>,
@@ -140,7 +146,8 @@ impl<C> Leader<C> {
         for (mut result, (command, call)) in results.drain(..).map(Box::new).zip(commands) {
             // The leader's own commands have no caller.
             let Some(call) = call else { continue };
-            // A retried release may find that its first attempt has ended the permit. It then gets the result of that attempt.
+            // A retried release may find that its first attempt has ended the permit. It then gets the result
+            // of that attempt.
             if let Command::Release(release) = &command
                 && call.is_retry
             {
@@ -155,8 +162,9 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Sends the result of an applied command to its caller. A permit request may have been denied because an earlier log entry
-    /// took its capacity. If that request has wait time left, it returns to its position in the queue and gets no reply yet.
+    /// Sends the result of an applied command to its caller. A permit request may have been denied because an
+    /// earlier log entry took its capacity. If that request has wait time left, it returns to its position in
+    /// the queue and gets no reply yet.
     fn finish_command(
         &mut self,
         node: &mut Node<C>,
@@ -180,7 +188,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Sends the limiter's result to the caller of a command. A denial also says how many requests wait ahead.
+    /// Sends the limiter's result to the caller of a command. A denial also says how many requests wait
+    /// ahead.
     pub(super) fn send_result(
         &mut self,
         node: &mut Node<C>,
@@ -198,8 +207,8 @@ impl<C> Leader<C> {
     }
 }
 
-/// Reports the circuit breakers that the last applied entry opened or closed. Also reports limits that count nothing, such as a limit on
-/// LLM tokens whose calls state no amount.
+/// Reports the circuit breakers that the last applied entry opened or closed. Also reports limits that count
+/// nothing, such as a limit on LLM tokens whose calls state no amount.
 fn report_circuits_and_uncounted_limits<C>(node: &mut Node<C>) {
     let changes = node.machine.limiter().circuit_changes().iter().cloned();
     node.effects.extend(changes.map(|change| Effect::CircuitChanged(Box::new(change))));

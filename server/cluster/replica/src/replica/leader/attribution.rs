@@ -1,9 +1,9 @@
-//! Stores the caller of an audited change in the log entry that makes the change. The audit log therefore contains a change if
-//! and only if it took effect.
+//! Stores the caller of an audited change in the log entry that makes the change. The audit log therefore
+//! contains a change if and only if it took effect.
 //!
-//! The caller is called the *actor*. A change is either a limiter command or a membership change. Raft defines the log entry of a
-//! membership change, but leaves a field of bytes to the application: the *context*. Tollgate writes two CBOR values into it: the
-//! `Change`, and then the pair of time and actor.
+//! The caller is called the *actor*. A change is either a limiter command or a membership change. Raft
+//! defines the log entry of a membership change, but leaves a field of bytes to the application: the
+//! *context*. Tollgate writes two CBOR values into it: the `Change`, and then the pair of time and actor.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +24,14 @@ pub struct Attribution {
     pub by_call: BTreeMap<CallNumber, Actor>,
     /// The caller of the pending membership change. Only one such change runs at a time.
     membership_actor: Option<Actor>,
-    /// The cluster's current wall time. It is recorded with membership changes, because their log entries have no timestamp of
-    /// their own.
+    /// The cluster's current wall time. It is recorded with membership changes, because their log entries
+    /// have no timestamp of their own.
     pub now: WallTime,
 }
 
 impl<C> Leader<C> {
-    /// Remembers who made a call that is about to be executed, for the audit log. During an upgrade, a node may forward a call
-    /// without naming its caller. The call's token is then recorded instead.
+    /// Remembers who made a call that is about to be executed, for the audit log. During an upgrade, a node
+    /// may forward a call without naming its caller. The call's token is then recorded instead.
     pub(super) fn record_actor(
         &mut self,
         node: &Node<C>,
@@ -40,8 +40,8 @@ impl<C> Leader<C> {
         actor: Option<Box<Actor>>,
         token: Option<TokenId>,
     ) {
-        // Remember nothing if the log version predates the audit log, or if the call will be rejected for lack of disk
-        // space.
+        // Remember nothing if the log version predates the audit log, or if the call will be rejected for
+        // lack of disk space.
         if !call.is_audited() || node.machine.log_version() < LogVersion::AUDIT || node.disk_is_low {
             return;
         }
@@ -57,15 +57,18 @@ impl<C> Leader<C> {
             Call::Admit(_) if can_change_members => {
                 self.attribution.membership_actor = Some(Identity::Cluster.into())
             }
-            // The remaining audited calls are those of an operator: `AddMember`, `MoveMember` and `RemoveMember`.
+            // The remaining audited calls are those of an operator: `AddMember`, `MoveMember` and
+            // `RemoveMember`.
             _ if can_change_members => self.attribution.membership_actor = Some(actor),
-            // A membership change that cannot start now must not overwrite the actor of one that is in progress.
+            // A membership change that cannot start now must not overwrite the actor of one that is in
+            // progress.
             _ => {}
         }
     }
 
-    /// Encodes the context of a Raft configuration change: the membership change, followed by its time and caller.
-    /// `has_caller` is false for a change that the leader starts by itself, such as the promotion of a learner.
+    /// Encodes the context of a Raft configuration change: the membership change, followed by its time and
+    /// caller. `has_caller` is false for a change that the leader starts by itself, such as the promotion of
+    /// a learner.
     pub(super) fn change_context(&self, node: &Node<C>, change: &Change, has_caller: bool) -> Vec<u8> {
         let mut context = encode(change);
         if node.machine.log_version() >= LogVersion::AUDIT {

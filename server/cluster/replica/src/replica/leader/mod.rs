@@ -7,7 +7,8 @@
 //! 3. [`waiting`] keeps the permit requests that cannot be granted yet, until it is their turn.
 //! 4. [`apply`] replies once the entry is applied, and runs the controller.
 //!
-//! A query needs no entry: [`reads`] answers it once a quorum has confirmed that this node still leads. [`planning`] computes work estimates in the background.
+//! A query needs no entry: [`reads`] answers it once a quorum has confirmed that this node still leads.
+//! [`planning`] computes work estimates in the background.
 //!
 //! # Other duties
 //!
@@ -17,8 +18,9 @@
 //!
 //! # The end of a term
 //!
-//! The leader's state is not replicated, and ends with the leadership. A call that was not proposed had no effect, and its reply says so. The next
-//! leader may still commit a proposal, so its callers get `OutcomeUnknown`.
+//! The leader's state is not replicated, and ends with the leadership. A call that was not proposed had no
+//! effect, and its reply says so. The next leader may still commit a proposal, so its callers get
+//! `OutcomeUnknown`.
 
 mod apply;
 mod attribution;
@@ -61,12 +63,14 @@ const SWEEP_TICKS: u64 = 20;
 /// One term of this node as the leader. Its methods borrow the [`Node`] for the state that outlasts the term.
 pub struct Leader<C> {
     term: u64,
-    /// Whether the first log entry of the term was applied. The state then contains everything that earlier leaders acknowledged.
+    /// Whether the first log entry of the term was applied. The state then contains everything that earlier
+    /// leaders acknowledged.
     is_established: bool,
     reads: Reads<C>,
     /// The membership change that was proposed and has not completed.
     change: Option<PendingChange<C>>,
-    /// A request to remove a member, which is not proposed until the remaining voters have proved that they are alive.
+    /// A request to remove a member, which is not proposed until the remaining voters have proved that they
+    /// are alive.
     removal: Option<RequestedRemoval<C>>,
     /// The commands for the next log entries.
     command_queue: CommandQueue<C>,
@@ -81,10 +85,11 @@ pub struct Leader<C> {
     /// The callers of administrative changes, for the audit log.
     attribution: Attribution,
     proposals: VecDeque<Proposal<C>>,
-    /// Members' data directories and log versions to record in the next log entry, each with its caller, if any.
+    /// Members' data directories and log versions to record in the next log entry, each with its caller, if
+    /// any.
     registrations: Vec<(Registration, Option<C>)>,
-    /// Whether a log entry must be proposed even without commands, for example to expire a lease or to record a new cluster's
-    /// first timestamp.
+    /// Whether a log entry must be proposed even without commands, for example to expire a lease or to record
+    /// a new cluster's first timestamp.
     needs_entry: bool,
     disk_lag: DiskLag,
 }
@@ -128,7 +133,8 @@ impl<C> Leader<C> {
     }
 
     pub fn role(&self, node: &Node<C>) -> Role {
-        // A new cluster cannot serve until its clock has started, which needs wall clock readings from a quorum.
+        // A new cluster cannot serve until its clock has started, which needs wall clock readings from a
+        // quorum.
         let has_clock_started = node.machine.limiter().now() != Stamp::default();
         if self.is_established && !node.is_shutting_down && has_clock_started {
             Role::Serving
@@ -142,7 +148,8 @@ impl<C> Leader<C> {
         let has_applied_own_entry = node.machine.term() == self.term;
         if !self.is_established && (has_applied_own_entry || seeded_bug!("answers-before-its-noop")) {
             self.is_established = true;
-            // Give clients time to resend the requests from the previous leader's queue, so that they regain their order.
+            // Give clients time to resend the requests from the previous leader's queue, so that they regain
+            // their order.
             self.waiters.begin_grace_period(now.monotonic);
             // The transport registers the peers' data directories, but not the leader's own.
             self.register_incarnation(node, node.config.id, node.config.incarnation, None);
@@ -211,8 +218,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Forwards the permits that are still to be given back to the next leader. Commands that were already proposed may still
-    /// commit, but giving a permit back twice is harmless.
+    /// Forwards the permits that are still to be given back to the next leader. Commands that were already
+    /// proposed may still commit, but giving a permit back twice is harmless.
     fn forward_undelivered_permits(&self, node: &mut Node<C>) {
         let proposed = self.proposals.iter().flat_map(|proposal| &proposal.entry.commands);
         for command in proposed.chain(self.command_queue.commands()) {

@@ -1,5 +1,5 @@
-//! Plans, which estimate how long some work will take. They are computed on another thread from a copy of the state, because they
-//! take much longer than anything else that the replica does.
+//! Plans, which estimate how long some work will take. They are computed on another thread from a copy of the
+//! state, because they take much longer than anything else that the replica does.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use super::Leader;
 use crate::replica::{Effect, EstimateJob, node::Node};
 
 impl<C> Leader<C> {
-    /// Asks the driver to estimate in the background how long `work` would take, on a copy of the current state.
+    /// Asks the driver to estimate in the background how long `work` would take, on a copy of the current
+    /// state.
     pub(super) fn plan(&mut self, node: &mut Node<C>, work: Work, queue_time: QueueTime, caller: C) {
         let limiter = node.machine.limiter().clone();
         let ahead = self.waiting_ahead(&work, queue_time);

@@ -1,9 +1,9 @@
-//! Linearizable queries without a log entry (ReadIndex: Ongaro's dissertation, 6.4). After a query has arrived, a quorum
-//! confirms that this node still leads. The query is answered from the state once everything that was committed by then is
-//! applied. Waiting queries share one round of confirmation.
+//! Linearizable queries without a log entry (ReadIndex: Ongaro's dissertation, 6.4). After a query has
+//! arrived, a quorum confirms that this node still leads. The query is answered from the state once
+//! everything that was committed by then is applied. Waiting queries share one round of confirmation.
 //!
-//! Authorisation failures wait for the same confirmation, because a deposed leader that still believes it leads knows neither the
-//! newest tokens nor the newest permits.
+//! Authorisation failures wait for the same confirmation, because a deposed leader that still believes it
+//! leads knows neither the newest tokens nor the newest permits.
 
 use std::collections::VecDeque;
 
@@ -18,14 +18,15 @@ use crate::{
     replica::{access::Rejection, monitoring::activity, node::Node},
 };
 
-/// The maximum number of rounds in flight in which a quorum confirms that this node still leads. Further queries wait for the
-/// next round.
+/// The maximum number of rounds in flight in which a quorum confirms that this node still leads. Further
+/// queries wait for the next round.
 const ROUNDS_MAX: usize = 2;
 
 /// The maximum number of held slots listed in one reply.
 const HELD_SLOTS_MAX: usize = 10_000;
 
-/// A query, or the rejection of a call, whose reply is held back until a quorum has confirmed that this node is still the leader.
+/// A query, or the rejection of a call, whose reply is held back until a quorum has confirmed that this node
+/// is still the leader.
 pub enum Read {
     /// A query, with the caller's token.
     Query(Query, Option<TokenId>),
@@ -43,16 +44,16 @@ pub struct Reads<C> {
 /// A batch of reads that share one request to the quorum to confirm this node's leadership.
 struct Round<C> {
     number: u64,
-    /// The log index that must be applied before these reads are answered. `None` until a quorum has confirmed that this node is
-    /// still the leader.
+    /// The log index that must be applied before these reads are answered. `None` until a quorum has
+    /// confirmed that this node is still the leader.
     read_index: Option<u64>,
     reads: Vec<(Read, C)>,
 }
 
 impl<C> Reads<C> {
     pub fn new(term: u64) -> Reads<C> {
-        // Each request to confirm leadership has a number. Put the term in its upper bits, so that a late confirmation from an
-        // earlier term cannot match.
+        // Each request to confirm leadership has a number. Put the term in its upper bits, so that a late
+        // confirmation from an earlier term cannot match.
         Reads { queued: Vec::new(), rounds: VecDeque::new(), next_round: term << 32 }
     }
 
@@ -81,14 +82,16 @@ impl<C> Reads<C> {
         Some(number)
     }
 
-    /// Records that a quorum has confirmed this node's leadership in round `number`, which also confirms all earlier rounds.
+    /// Records that a quorum has confirmed this node's leadership in round `number`, which also confirms all
+    /// earlier rounds.
     fn confirm(&mut self, number: u64, index: u64) {
         for round in self.rounds.iter_mut().take_while(|round| round.number <= number) {
             round.read_index.get_or_insert(index);
         }
     }
 
-    /// Removes and returns the reads of the oldest round, if it is confirmed and the log is applied up to its index.
+    /// Removes and returns the reads of the oldest round, if it is confirmed and the log is applied up to its
+    /// index.
     fn take_answerable(&mut self, applied: u64) -> Option<Vec<(Read, C)>> {
         let read_index = self.rounds.front()?.read_index?;
         if applied < read_index {
@@ -111,7 +114,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Handles Raft's confirmations that this node is still the leader, and marks the pending reads that they cover.
+    /// Handles Raft's confirmations that this node is still the leader, and marks the pending reads that they
+    /// cover.
     pub fn confirm_reads(&mut self, states: Vec<ReadState>) {
         for ReadState { index, request_ctx } in states {
             // Raft returns the bytes that `begin_read_round` gave it, which are the round's number.
@@ -121,8 +125,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Answers the queries for which a quorum has confirmed this node's leadership, once the log is applied up to the commit
-    /// index of that confirmation.
+    /// Answers the queries for which a quorum has confirmed this node's leadership, once the log is applied
+    /// up to the commit index of that confirmation.
     pub fn answer_reads(&mut self, node: &mut Node<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let applied = node.machine.index();

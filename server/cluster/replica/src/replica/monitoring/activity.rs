@@ -1,4 +1,5 @@
-//! The statistics that the leader adds to those of the limiter when it answers a query: waiting requests and recent delays.
+//! The statistics that the leader adds to those of the limiter when it answers a query: waiting requests and
+//! recent delays.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +9,13 @@ use tollgate_queue::{ConsumerWaiting, QueueTime, WaitingQueue};
 use super::Monitor;
 use crate::call::{Blocked, Delays, QueueSummary};
 
-/// The maximum number of consumers listed in a resource's usage. Consumers that use the resource come before consumers that only
-/// wait.
+/// The maximum number of consumers listed in a resource's usage. Consumers that use the resource come before
+/// consumers that only wait.
 const CONSUMERS_MAX: usize = 1_000;
 
 impl Monitor {
-    /// Returns the current and recent delays of all resources. The cost does not grow with the number of idle resources.
+    /// Returns the current and recent delays of all resources. The cost does not grow with the number of idle
+    /// resources.
     pub fn delays_by_resource<T>(
         &self,
         queue: &WaitingQueue<T>,

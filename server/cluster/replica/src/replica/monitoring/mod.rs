@@ -35,7 +35,8 @@ impl Monitor {
     }
 }
 
-/// A point-in-time copy of the statistics of all resources. Taking it is cheap, and the reader evaluates it on its own thread.
+/// A point-in-time copy of the statistics of all resources. Taking it is cheap, and the reader evaluates it
+/// on its own thread.
 #[derive(Debug)]
 pub struct Figures {
     /// The state of all resources, which is equal on all nodes at the same applied index.
@@ -44,7 +45,8 @@ pub struct Figures {
     pub waiting: Vec<(ResourceName, WaitingByPriority)>,
     /// How the recent calls have ended.
     pub tally: Tally,
-    /// The resources and templates at which a full limit denies direct calls. Empty unless this node is the leader.
+    /// The resources and templates at which a full limit denies direct calls. Empty unless this node is the
+    /// leader.
     pub denying: BTreeSet<ResourceName>,
     /// The consumers' use of quotas.
     pub quota_users: QuotaUsers,
@@ -54,7 +56,8 @@ pub struct Figures {
     pub proxies: Vec<ProxyReport>,
 }
 
-/// A callback that receives every applied log entry, in order. The simulator's checkers use it to compare the nodes, and to check the log against their own model. Production nodes have none.
+/// A callback that receives every applied log entry, in order. The simulator's checkers use it to compare the
+/// nodes, and to check the log against their own model. Production nodes have none.
 pub type ApplyObserver = Box<dyn FnMut(Applied<'_>) + Send>;
 
 /// A log entry that was applied, and its results.

@@ -33,8 +33,8 @@ impl RecentDelays {
         }
     }
 
-    /// Records how long a granted request waited, or why a request was denied. A retry that gets the permit of its earlier
-    /// attempt is not counted.
+    /// Records how long a granted request waited, or why a request was denied. A retry that gets the permit
+    /// of its earlier attempt is not counted.
     pub fn record_result<C>(&mut self, about: &CallSubject, result: &CommandResult, call: &OpenCall<C>) {
         let CallSubject::Acquire(acquire) = about else { return };
         match result {
@@ -63,8 +63,8 @@ impl RecentDelays {
         }
     }
 
-    /// Takes back one denial of a consumer that is now ready to wait, because the proxy asks without waiting before it joins the
-    /// queue.
+    /// Takes back one denial of a consumer that is now ready to wait, because the proxy asks without waiting
+    /// before it joins the queue.
     pub fn record_readiness_to_wait(&mut self, acquire: &Acquire) {
         let mut all = self.blocked_in_both_periods(&acquire.resource);
         if let Some(blocked) =
@@ -74,7 +74,8 @@ impl RecentDelays {
         }
     }
 
-    /// Records how long a vendor call held its permit, unless the call was never sent or its outcome is unknown.
+    /// Records how long a vendor call held its permit, unless the call was never sent or its outcome is
+    /// unknown.
     pub fn record_call(&mut self, call: &EndedVendorCall) {
         if let Some(held_for) = call.held_for
             && !matches!(call.outcome, CallOutcome::NotSent | CallOutcome::Unknown)
@@ -106,7 +107,8 @@ impl RecentDelays {
         periods.flat_map(|delays| &mut delays.blocked)
     }
 
-    /// Updates the current figures of a resource. Ignores a new resource once the period has `RESOURCES_MAX` of them.
+    /// Updates the current figures of a resource. Ignores a new resource once the period has `RESOURCES_MAX`
+    /// of them.
     fn update(&mut self, resource: &ResourceName, update: impl FnOnce(&mut Delays)) {
         if let Some(delays) = self.current.get_mut(resource) {
             update(delays);

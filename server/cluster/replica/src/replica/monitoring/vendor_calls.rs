@@ -1,7 +1,7 @@
 //! Extracts the outcomes of vendor calls from applied log entries, for the metrics.
 //!
-//! A client states an outcome when it releases a permit, or in a separate report. A release does not name its resource, so that
-//! is looked up in the [`ReleaseCache`].
+//! A client states an outcome when it releases a permit, or in a separate report. A release does not name its
+//! resource, so that is looked up in the [`ReleaseCache`].
 
 use tollgate_limiter::{
     AdvertisedLimit, CallEventKind, Command, CommandOutcome, CommandResult, FailureCause, Limiter,
@@ -15,8 +15,9 @@ use crate::{
 };
 
 impl Monitor {
-    /// Records the vendor calls that ended in this log entry. Returns them for the metrics, with the number of undelivered permits that the entry gave back.
-    /// The entry's releases must already be recorded in `releases`.
+    /// Records the vendor calls that ended in this log entry. Returns them for the metrics, with the number
+    /// of undelivered permits that the entry gave back. The entry's releases must already be recorded in
+    /// `releases`.
     pub fn record_vendor_calls(
         &mut self,
         entry: &Entry,
@@ -49,7 +50,8 @@ impl Monitor {
         observations
     }
 
-    /// Records the permits that the last applied entry returned as too old to use, and counts them for the metrics.
+    /// Records the permits that the last applied entry returned as too old to use, and counts them for the
+    /// metrics.
     pub fn record_late_permits(&mut self, limiter: &Limiter) -> Option<Observation> {
         let mut permits = 0;
         for event in limiter.call_events() {
@@ -62,7 +64,8 @@ impl Monitor {
     }
 }
 
-/// Returns the vendor call whose outcome a successful release or feedback report describes, or `None` for other commands.
+/// Returns the vendor call whose outcome a successful release or feedback report describes, or `None` for
+/// other commands.
 fn ended_call(releases: &ReleaseCache, command: &Command, result: &CommandResult) -> Option<EndedVendorCall> {
     match (command, result) {
         (Command::Release(release), Ok(CommandOutcome::Released(held_for, _))) => Some(EndedVendorCall {

@@ -1,4 +1,5 @@
-//! Applies committed log entries to the state machine. Every node does this alike. The leader also replies to the callers, in `leader/apply.rs`.
+//! Applies committed log entries to the state machine. Every node does this alike. The leader also replies to
+//! the callers, in `leader/apply.rs`.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -81,7 +82,8 @@ impl<C> Node<C> {
             .map_err(|reason| unknown_entry(committed.index, reason))
     }
 
-    /// Applies `entry`, the decoded content of `committed`, to the state machine. Also updates this node's statistics, its cache of releases and its clock.
+    /// Applies `entry`, the decoded content of `committed`, to the state machine. Also updates this node's
+    /// statistics, its cache of releases and its clock.
     pub fn apply_commands(
         &mut self,
         committed: &RaftEntry,
@@ -115,7 +117,8 @@ impl<C> Node<C> {
         AppliedCommands { results, registered, removed_resources, members_before }
     }
 
-    /// Announces the removed resources and the changed members. Call this after the leader's replies, because counting a reply would recreate a removed resource's metrics.
+    /// Announces the removed resources and the changed members. Call this after the leader's replies, because
+    /// counting a reply would recreate a removed resource's metrics.
     pub fn finish_commands(&mut self, applied: AppliedCommands) {
         self.results = applied.results;
         self.results.clear();
@@ -128,7 +131,8 @@ impl<C> Node<C> {
         }
     }
 
-    /// Records the digest after the entry at `index`. Fails if it differs from the digest that the leader has sent.
+    /// Records the digest after the entry at `index`. Fails if it differs from the digest that the leader has
+    /// sent.
     pub fn record_digest(&mut self, index: u64) -> Result<(), Fatal> {
         self.digests.record(index, self.machine.digest())
     }
@@ -150,7 +154,8 @@ impl<C> Node<C> {
         let is_of_this_term = term == self.raw.raft.term;
         let was_stamped_here = is_of_this_term && self.raw.raft.state == StateRole::Leader;
         if !was_stamped_here {
-            // Treat the timestamp as recent only if the current leader issued it, and this node is not replaying old entries.
+            // Treat the timestamp as recent only if the current leader issued it, and this node is not
+            // replaying old entries.
             let is_recent = is_of_this_term && !self.is_old_entry(index);
             self.clock.follow(AppliedStamp {
                 time: state_time,
@@ -164,7 +169,8 @@ impl<C> Node<C> {
         }
     }
 
-    /// Whether the entry may be arbitrarily old, because it was on disk at startup or was already committed when it arrived.
+    /// Whether the entry may be arbitrarily old, because it was on disk at startup or was already committed
+    /// when it arrived.
     pub fn is_old_entry(&self, index: u64) -> bool {
         index <= self.last_old_index
     }
@@ -175,7 +181,8 @@ impl<C> Node<C> {
         // An empty configuration change is how Raft leaves a joint configuration.
         let raft_change: ConfChangeV2 =
             ConfChangeV2::parse_from_bytes(&committed.data).map_err(|e| unknown_entry(index, e))?;
-        // The context of Raft's change holds our own description of it, for the member list and the audit log.
+        // The context of Raft's change holds our own description of it, for the member list and the audit
+        // log.
         let context = raft_change.get_context();
         let change: Option<Change> = if context.is_empty() {
             None
@@ -205,11 +212,12 @@ impl<C> Node<C> {
 
     /// Schedules this node's stop after its removal from the cluster, and steps down if it leads.
     fn handle_own_removal(&mut self) {
-        // Keep running for a grace period, because this node may still have to forward the reply to the call that removed it.
+        // Keep running for a grace period, because this node may still have to forward the reply to the call
+        // that removed it.
         self.removed_at_tick = Some(self.ticks);
         if self.raw.raft.state == StateRole::Leader {
-            // This node was elected while its own removal was already in the log. It must step down, because Raft no longer
-            // tracks this node and would panic when the node's next log entry becomes durable.
+            // This node was elected while its own removal was already in the log. It must step down, because
+            // Raft no longer tracks this node and would panic when the node's next log entry becomes durable.
             self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
         }
     }

@@ -18,8 +18,8 @@ struct ArrivedRange {
 }
 
 impl ArrivalTimes {
-    /// Records the arrival time `at` of new log entries. If they overwrite older entries in the log, the arrival times of those
-    /// entries are discarded.
+    /// Records the arrival time `at` of new log entries. If they overwrite older entries in the log, the
+    /// arrival times of those entries are discarded.
     pub fn record(&mut self, entries: &[Entry], at: Nanos) {
         let Some(first) = entries.first() else { return };
         let Some(last) = entries.last() else { return };
@@ -32,8 +32,8 @@ impl ArrivalTimes {
         self.batches.push_back(ArrivedRange { first: first.index, last: last.index, at });
     }
 
-    /// Returns when the log entry at `index` arrived, or `None` if it arrived before this process started. Forgets earlier
-    /// entries, because entries are applied in order.
+    /// Returns when the log entry at `index` arrived, or `None` if it arrived before this process started.
+    /// Forgets earlier entries, because entries are applied in order.
     pub fn take(&mut self, index: u64) -> Option<Nanos> {
         while self.batches.front().is_some_and(|batch| batch.last < index) {
             self.batches.pop_front();

@@ -1,9 +1,9 @@
 //! Chooses the log version during a rolling upgrade: the highest version that all members support.
 //!
-//! Each node regularly announces its highest log version to its peers. The replicated state stores each member's last
-//! announcement, for when that member is down. A member that has never announced a version counts as Tollgate 0.1.0. The leader
-//! writes entries with the highest common version. After the first such entry, nodes that support only lower versions cannot take
-//! part, and a downgrade is not possible.
+//! Each node regularly announces its highest log version to its peers. The replicated state stores each
+//! member's last announcement, for when that member is down. A member that has never announced a version
+//! counts as Tollgate 0.1.0. The leader writes entries with the highest common version. After the first such
+//! entry, nodes that support only lower versions cannot take part, and a downgrade is not possible.
 //!
 //! An announcement enters the log as a [`Registration`](crate::entry::Registration).
 
@@ -20,8 +20,8 @@ use crate::{
     members::NodeId,
 };
 
-/// Checks that this node supports the log version of its own snapshot and log. Versions never decrease, so the last entry is
-/// enough.
+/// Checks that this node supports the log version of its own snapshot and log. Versions never decrease, so
+/// the last entry is enough.
 pub fn check_stored_log_version(machine: &Machine, log: &Log, supported: LogVersion) -> Result<(), Fatal> {
     check_log_version(machine.log_version(), supported)
         .map_err(|reason| Fatal::UnknownEntry { index: machine.index(), reason })?;
@@ -43,7 +43,8 @@ impl<C> Node<C> {
         announced.or_else(|| self.machine.members().by_id.get(&id)?.log_version)
     }
 
-    /// Returns the highest log version that all members support. It is never lower than the version in effect.
+    /// Returns the highest log version that all members support. It is never lower than the version in
+    /// effect.
     pub fn common_log_version(&self) -> LogVersion {
         let members = self.machine.members().by_id.keys();
         let lowest = members.map(|id| self.supported_log_version(*id)).min();

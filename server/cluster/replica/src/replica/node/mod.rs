@@ -1,8 +1,11 @@
-//! The part of a replica that exists in every role: Raft, the state machine and the cluster clock. It knows nothing of the [`Leader`](super::leader::Leader).
+//! The part of a replica that exists in every role: Raft, the state machine and the cluster clock. It knows
+//! nothing of the [`Leader`](super::leader::Leader).
 //!
-//! * [`peers`]: handles messages and beats from peers; [`validate_message`] checks messages before Raft steps them.
+//! * [`peers`]: handles messages and beats from peers; [`validate_message`] checks messages before Raft steps
+//!   them.
 //! * [`ready`]: processes Raft's `Ready`, and decides when messages may be sent.
-//! * [`apply`]: applies committed entries to the state machine; [`arrivals`] knows when each entry arrived in the log.
+//! * [`apply`]: applies committed entries to the state machine; [`arrivals`] knows when each entry arrived in
+//!   the log.
 //! * [`snapshots`]: takes snapshots, and installs snapshots from the leader.
 //! * [`log_version`]: the log versions that the members support.
 //! * [`transfer`]: a planned transfer of leadership, which outlasts the leader that began it.
@@ -54,14 +57,16 @@ const BEAT_TICKS: u64 = 4;
 /// Ticks for which this node keeps running after its removal from the cluster.
 const REMOVED_GRACE_TICKS: u64 = 10;
 
-/// The maximum number of unacknowledged messages to one follower. At this limit, the leader waits for a response.
+/// The maximum number of unacknowledged messages to one follower. At this limit, the leader waits for a
+/// response.
 const MESSAGES_IN_FLIGHT_MAX: usize = 128;
 
-/// The maximum bytes of uncommitted entries. Further proposals are rejected with an overload error. The leader also keeps the
-/// decoded commands, which take several times as much memory.
+/// The maximum bytes of uncommitted entries. Further proposals are rejected with an overload error. The
+/// leader also keeps the decoded commands, which take several times as much memory.
 const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 
-/// The maximum bytes of committed log entries in one Raft `Ready`. One step of the replica processes all available `Ready`s.
+/// The maximum bytes of committed log entries in one Raft `Ready`. One step of the replica processes all
+/// available `Ready`s.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
 /// The state that a replica has whether or not it leads.
@@ -88,12 +93,13 @@ pub struct Node<C> {
     digests: Digests,
     snapshots: Snapshots,
     arrivals: ArrivalTimes,
-    /// Log entries up to this index may be arbitrarily old, so their timestamps must not be taken as the current time. They were
-    /// either on disk at startup, or already committed when they arrived.
+    /// Log entries up to this index may be arbitrarily old, so their timestamps must not be taken as the
+    /// current time. They were either on disk at startup, or already committed when they arrived.
     last_old_index: u64,
     /// The tick at which this node was removed from the configuration.
     removed_at_tick: Option<u64>,
-    /// A buffer for the results of a log entry's commands. It is reused to avoid allocations, and is empty between entries.
+    /// A buffer for the results of a log entry's commands. It is reused to avoid allocations, and is empty
+    /// between entries.
     results: Vec<CommandResult>,
 }
 
@@ -190,8 +196,8 @@ impl<C> Node<C> {
         }
     }
 
-    /// Updates the disk state and reports a change to the peers immediately, so that a leader whose disk fills up at the same
-    /// time does not transfer leadership to this node.
+    /// Updates the disk state and reports a change to the peers immediately, so that a leader whose disk
+    /// fills up at the same time does not transfer leadership to this node.
     pub fn set_disk_is_low(&mut self, is_low: bool) {
         if self.disk_is_low == is_low {
             return;
@@ -205,9 +211,9 @@ impl<C> Node<C> {
 
     /// Advances Raft's heartbeat and election timers.
     fn tick_raft(&mut self) {
-        // A Raft tick can start an election, which is unsafe in two cases. A sole voter wins at once, and Raft then asserts that
-        // no writes are pending. And during the installation of a snapshot, Raft would look for log entries that the snapshot
-        // replaces.
+        // A Raft tick can start an election, which is unsafe in two cases. A sole voter wins at once, and
+        // Raft then asserts that no writes are pending. And during the installation of a snapshot, Raft would
+        // look for log entries that the snapshot replaces.
         let is_sole_voter_writing = self.raw.raft.prs().is_singleton() && self.writes.has_pending();
         let may_start_election = !is_sole_voter_writing && !self.snapshots.is_installing();
         if may_start_election || self.raw.raft.state == StateRole::Leader {
@@ -221,8 +227,8 @@ impl<C> Node<C> {
         self.effects.push(Effect::Beat { index, digest, disk_is_low: self.disk_is_low });
     }
 
-    /// Makes the election timeout deterministic if a seed is configured. Otherwise Raft draws it from the thread's random
-    /// generator.
+    /// Makes the election timeout deterministic if a seed is configured. Otherwise Raft draws it from the
+    /// thread's random generator.
     fn seed_election_timeout(&mut self) {
         let Some(seed) = self.config.seed else { return };
         let range = ELECTION_TICKS as u64;
@@ -254,11 +260,12 @@ fn raft_config(config: &ReplicaConfig, applied: u64) -> raft::Config {
         max_committed_size_per_ready: COMMITTED_BYTES_MAX,
         check_quorum: true,
         pre_vote: true,
-        // Do not let Raft merge append messages. It merges without a size limit, so a follower that is far behind would get a
-        // message too large to accept. Entries are proposed one at a time, so there is little to merge anyway.
+        // Do not let Raft merge append messages. It merges without a size limit, so a follower that is far
+        // behind would get a message too large to accept. Entries are proposed one at a time, so there is
+        // little to merge anyway.
         batch_append: seeded_bug!("appends-merge-without-bound"),
-        // Followers learn the commit index with the next log entry, or with a heartbeat: a separate message for each entry, and
-        // the response to it, would cost more than the entry.
+        // Followers learn the commit index with the next log entry, or with a heartbeat: a separate message
+        // for each entry, and the response to it, would cost more than the entry.
         skip_bcast_commit: true,
         ..raft::Config::default()
     }

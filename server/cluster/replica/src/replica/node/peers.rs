@@ -81,8 +81,8 @@ impl<C> Node<C> {
         }
         self.check_nothing_was_lost(&message)?;
         if let Some(last) = message.get_entries().last() {
-            // A new log entry reaches followers before it is committed. An entry that is already committed on arrival is
-            // therefore not new, and its timestamp may be arbitrarily old.
+            // A new log entry reaches followers before it is committed. An entry that is already committed on
+            // arrival is therefore not new, and its timestamp may be arbitrarily old.
             self.last_old_index = self.last_old_index.max(last.index.min(message.commit));
         }
         match self.raw.step(message) {

@@ -1,9 +1,11 @@
 //! Processes Raft's `Ready`, and decides when each of its messages may be sent.
 //!
-//! A leader's messages are sent immediately, so that followers write in parallel with the leader (Ongaro's dissertation, 10.2.1).
-//! The messages of any other node make promises about its own disk, and are sent only when all earlier writes are durable.
+//! A leader's messages are sent immediately, so that followers write in parallel with the leader (Ongaro's
+//! dissertation, 10.2.1). The messages of any other node make promises about its own disk, and are sent only
+//! when all earlier writes are durable.
 //!
-//! A `Ready` is a numbered batch of the raft crate's output: messages to send, entries to write, and committed entries to apply.
+//! A `Ready` is a numbered batch of the raft crate's output: messages to send, entries to write, and
+//! committed entries to apply.
 
 use std::collections::VecDeque;
 
@@ -27,7 +29,8 @@ pub struct Writes {
 
 struct PendingReady {
     number: u64,
-    // Whether this Raft `Ready` needs a disk write. If it does not, it is still queued, so that its messages stay in order.
+    // Whether this Raft `Ready` needs a disk write. If it does not, it is still queued, so that its messages
+    // stay in order.
     needs_write: bool,
     messages: Vec<Message>,
 }
@@ -55,9 +58,11 @@ impl Writes {
 }
 
 impl<C> Node<C> {
-    /// Processes Raft's next `Ready`. Committed entries are only queued here, and are applied after the messages and writes have been started.
+    /// Processes Raft's next `Ready`. Committed entries are only queued here, and are applied after the
+    /// messages and writes have been started.
     ///
-    /// Returns Raft's read states. Each confirms that this node was still the leader for a round of pending reads.
+    /// Returns Raft's read states. Each confirms that this node was still the leader for a round of pending
+    /// reads.
     pub fn process_ready(&mut self, now: ClockReading) -> Result<Vec<ReadState>, Fatal> {
         let mut ready = self.raw.ready();
         // If a seed is configured, replace the random election timeout that Raft may have drawn.
@@ -79,13 +84,13 @@ impl<C> Node<C> {
         Ok(read_states)
     }
 
-    /// Returns the part of the `Ready` that must become durable. A change of only the commit index is not written, because Raft
-    /// learns it again after a restart.
+    /// Returns the part of the `Ready` that must become durable. A change of only the commit index is not
+    /// written, because Raft learns it again after a restart.
     fn build_write_batch(&mut self, ready: &mut Ready, now: ClockReading) -> Result<WriteBatch, Fatal> {
         let mut batch = WriteBatch { number: ready.number(), ..WriteBatch::default() };
         if !ready.snapshot().is_empty() {
-            // No entries can be waiting to be applied: all committed entries were applied before the snapshot's message was
-            // passed to Raft.
+            // No entries can be waiting to be applied: all committed entries were applied before the
+            // snapshot's message was passed to Raft.
             debug_assert!(
                 self.committed.is_empty(),
                 "a snapshot does not come with entries to be applied before it"
@@ -108,7 +113,8 @@ impl<C> Node<C> {
         Ok(batch)
     }
 
-    /// Requests the write of `batch`, and holds `messages` back until it and all earlier writes are durable. Does not block.
+    /// Requests the write of `batch`, and holds `messages` back until it and all earlier writes are durable.
+    /// Does not block.
     fn start_write(&mut self, batch: WriteBatch, messages: Vec<Message>) {
         let number = batch.number;
         let needs_write = !batch.is_empty();
@@ -116,11 +122,13 @@ impl<C> Node<C> {
         if needs_write {
             self.effects.push(Effect::Write(batch));
         }
-        // No write has become durable, but this `Ready` finishes at once if it needs no write and no earlier write is pending.
+        // No write has become durable, but this `Ready` finishes at once if it needs no write and no earlier
+        // write is pending.
         self.finish_writes(if seeded_bug!("acknowledge-before-fsync") { Some(number) } else { None });
     }
 
-    /// Sends the messages that waited for the writes up to the number `persisted`, and tells Raft that those writes are durable.
+    /// Sends the messages that waited for the writes up to the number `persisted`, and tells Raft that those
+    /// writes are durable.
     pub fn finish_writes(&mut self, persisted: Option<u64>) {
         let mut last = None;
         while let Some(done) = self.writes.pop_done(persisted) {
@@ -136,8 +144,8 @@ impl<C> Node<C> {
         }
     }
 
-    /// Writes a pending log compaction to disk if no other write is in progress. A compaction is normally written with the next
-    /// entry, but an idle cluster's log should shrink too.
+    /// Writes a pending log compaction to disk if no other write is in progress. A compaction is normally
+    /// written with the next entry, but an idle cluster's log should shrink too.
     pub fn write_compaction(&mut self) {
         if !self.writes.has_pending()
             && let Some(log_start) = self.writes.compact.take()

@@ -1,4 +1,5 @@
-//! Takes snapshots so that the log can be compacted, and installs snapshots received from a leader that has compacted its log.
+//! Takes snapshots so that the log can be compacted, and installs snapshots received from a leader that has
+//! compacted its log.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +21,12 @@ use crate::{
     storage::{LogStart, snapshot_file},
 };
 
-/// After a snapshot, the log keeps up to `snapshot_log_bytes / TAIL_DIVISOR` of the covered entries, for followers that are
-/// slightly behind.
+/// After a snapshot, the log keeps up to `snapshot_log_bytes / TAIL_DIVISOR` of the covered entries, for
+/// followers that are slightly behind.
 const TAIL_DIVISOR: u64 = 4;
 
-/// The snapshot thread normally throttles itself. It runs at full speed once the log has grown to this multiple of
-/// `snapshot_log_bytes`.
+/// The snapshot thread normally throttles itself. It runs at full speed once the log has grown to this
+/// multiple of `snapshot_log_bytes`.
 const LATE_FACTOR: u64 = 4;
 
 /// The ticks after which a sent snapshot counts as lost, if the transport has reported no result.
@@ -70,8 +71,8 @@ impl Snapshots {
         self.installing.is_some()
     }
 
-    /// Handles the report that all writes up to `number` are durable. If they include the snapshot that is being installed, ends
-    /// the installation and returns the snapshot's last log index.
+    /// Handles the report that all writes up to `number` are durable. If they include the snapshot that is
+    /// being installed, ends the installation and returns the snapshot's last log index.
     pub fn finish_installing(&mut self, number: u64) -> Option<u64> {
         let installed = self.installing.take_if(|installing| installing.write <= number)?;
         Some(installed.index)
@@ -83,13 +84,14 @@ impl<C> Node<C> {
         self.snapshots.sending.insert(to, self.ticks);
     }
 
-    /// Reports snapshot transfers that have timed out as failed. Raft sends a follower nothing else until it has the result of
-    /// the transfer, so a lost report would block that follower forever.
+    /// Reports snapshot transfers that have timed out as failed. Raft sends a follower nothing else until it
+    /// has the result of the transfer, so a lost report would block that follower forever.
     pub(super) fn time_out_snapshot_transfers(&mut self) {
         self.snapshots.sending.retain(|to, began_at_tick| {
             let is_lost = self.ticks - *began_at_tick >= SENDING_TICKS_MAX;
             if is_lost {
-                // Reporting a failure is harmless if the follower did receive the snapshot and has resumed replication.
+                // Reporting a failure is harmless if the follower did receive the snapshot and has resumed
+                // replication.
                 self.raw.report_snapshot(*to, SnapshotStatus::Failure);
             }
             !is_lost
@@ -114,8 +116,8 @@ impl<C> Node<C> {
 
     fn is_snapshot_due(&self, role: Role) -> bool {
         let log = self.raw.store();
-        // A new snapshot is needed if a member joined after the last snapshot, because a node cannot start from a snapshot
-        // that does not list it.
+        // A new snapshot is needed if a member joined after the last snapshot, because a node cannot start
+        // from a snapshot that does not list it.
         let mut members = self.machine.members().by_id.keys();
         let snapshot_lacks_member = role.leads() && members.any(|id| !log.snapshot_has_member(*id));
         let is_log_full = log.bytes_since_snapshot() >= self.config.snapshot_log_bytes;
@@ -123,8 +125,8 @@ impl<C> Node<C> {
         (is_log_full || snapshot_lacks_member) && has_new_entries
     }
 
-    /// Compacts the log after the snapshot at `index` was saved. Drops the entries that the snapshot covers, except for the last
-    /// few, which slow followers may need.
+    /// Compacts the log after the snapshot at `index` was saved. Drops the entries that the snapshot covers,
+    /// except for the last few, which slow followers may need.
     pub fn compact_log(&mut self, index: u64) {
         if let Some(taken) = self.snapshots.taking.take_if(|taking| taking.index == index) {
             let tail_bytes = self.config.snapshot_log_bytes / TAIL_DIVISOR;
@@ -132,15 +134,15 @@ impl<C> Node<C> {
         }
     }
 
-    /// Checks the snapshot in a message before Raft accepts it. Moves the snapshot's data from the message into `self.snapshots`,
-    /// so that Raft sees only the metadata.
+    /// Checks the snapshot in a message before Raft accepts it. Moves the snapshot's data from the message
+    /// into `self.snapshots`, so that Raft sees only the metadata.
     pub(super) fn validate_and_stage_snapshot(&mut self, message: &mut Message) -> Result<(), &'static str> {
         let snapshot = message.mut_snapshot();
         let sealed = snapshot.take_data();
         let metadata = snapshot.get_metadata();
         if metadata.index < self.raw.raft.raft_log.committed {
-            // An outdated snapshot needs no further checks: Raft ignores it, and only reports this node's commit index to the
-            // leader.
+            // An outdated snapshot needs no further checks: Raft ignores it, and only reports this node's
+            // commit index to the leader.
             return if metadata.index > 0 { Ok(()) } else { Err("its snapshot is empty") };
         }
         if self.has_raft_accepted_snapshot() {
@@ -174,8 +176,8 @@ impl<C> Node<C> {
         }
     }
 
-    /// Replaces the state with the snapshot that Raft has accepted. Returns the log's new start and the snapshot's bytes, to be
-    /// stored in the batch numbered `write`.
+    /// Replaces the state with the snapshot that Raft has accepted. Returns the log's new start and the
+    /// snapshot's bytes, to be stored in the batch numbered `write`.
     pub(super) fn install_snapshot(
         &mut self,
         write: u64,

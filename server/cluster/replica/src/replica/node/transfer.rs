@@ -1,9 +1,10 @@
-//! A planned transfer of leadership. A leader hands over when an operator asks for it, when it is to be removed, when
-//! its disk is low or slow, or when it shuts down.
+//! A planned transfer of leadership. A leader hands over when an operator asks for it, when it is to be
+//! removed, when its disk is low or slow, or when it shuts down.
 //!
-//! First the leader stops proposing, and waits until its proposals are applied and their callers have replies. Then it asks the
-//! target voter, which by now has the whole log, to start an election. Calls that arrived during the transfer go to the new
-//! leader. The transfer ends when this node no longer leads, or after a timeout.
+//! First the leader stops proposing, and waits until its proposals are applied and their callers have
+//! replies. Then it asks the target voter, which by now has the whole log, to start an election. Calls that
+//! arrived during the transfer go to the new leader. The transfer ends when this node no longer leads, or
+//! after a timeout.
 
 use raft::INVALID_ID;
 
@@ -14,12 +15,12 @@ use crate::{
     replica::ELECTION_TICKS,
 };
 
-/// How many ticks a leadership transfer waits for pending proposals to be applied. If it proceeds without them, their callers may
-/// get an unknown outcome.
+/// How many ticks a leadership transfer waits for pending proposals to be applied. If it proceeds without
+/// them, their callers may get an unknown outcome.
 pub const DRAIN_TICKS: u64 = ELECTION_TICKS as u64;
 
-/// The timeout of a whole leadership transfer, in ticks. It covers the wait for pending proposals, plus one election timeout,
-/// after which Raft itself gives up.
+/// The timeout of a whole leadership transfer, in ticks. It covers the wait for pending proposals, plus one
+/// election timeout, after which Raft itself gives up.
 pub const TRANSFER_TIMEOUT_TICKS: u64 = DRAIN_TICKS + ELECTION_TICKS as u64 + 2;
 
 /// A leadership transfer in progress.
@@ -67,8 +68,8 @@ impl<C> Node<C> {
         }
     }
 
-    /// Returns the best other voter to become leader. The criteria, in order, are recent contact, free disk space and the longest
-    /// log.
+    /// Returns the best other voter to become leader. The criteria, in order, are recent contact, free disk
+    /// space and the longest log.
     pub fn best_voter(&self) -> Option<NodeId> {
         self.other_voters().max_by_key(|id| {
             let progress = self.raw.raft.prs().get(*id);
@@ -76,7 +77,8 @@ impl<C> Node<C> {
         })
     }
 
-    /// Returns the other voter with the longest log, among the voters that recently reported enough disk space.
+    /// Returns the other voter with the longest log, among the voters that recently reported enough disk
+    /// space.
     pub fn best_voter_with_disk_space(&self) -> Option<NodeId> {
         let with_room = self.other_voters().filter(|id| self.has_disk_space(*id));
         with_room.max_by_key(|id| self.raw.raft.prs().get(*id).map(|progress| progress.matched))

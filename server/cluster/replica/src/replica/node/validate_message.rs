@@ -1,23 +1,25 @@
-//! Checks a peer's message before it is passed to Raft. Raft trusts its peers, and panics if they break the protocol, so such a
-//! message is dropped here.
+//! Checks a peer's message before it is passed to Raft. Raft trusts its peers, and panics if they break the
+//! protocol, so such a message is dropped here.
 
 use raft::eraftpb::{EntryType, Message, MessageType};
 
 use super::Node;
 use crate::fatal::Fatal;
 
-/// The largest term or log index accepted from a peer. Real values never come close, and the limit prevents overflows.
+/// The largest term or log index accepted from a peer. Real values never come close, and the limit prevents
+/// overflows.
 const NUMBER_MAX: u64 = 1 << 60;
 
 type DropReason = &'static str;
 
 impl<C> Node<C> {
-    /// Validates a message from the network. If it carries a snapshot, also takes the snapshot's data out of the message.
+    /// Validates a message from the network. If it carries a snapshot, also takes the snapshot's data out of
+    /// the message.
     pub(super) fn validate_message(&mut self, message: &mut Message) -> Result<(), DropReason> {
         self.validate_header(message)?;
         if message.term < self.raw.raft.term {
-            // The message is from an earlier term, so Raft will read nothing but its term. Discard any snapshot in it instead of
-            // validating it.
+            // The message is from an earlier term, so Raft will read nothing but its term. Discard any
+            // snapshot in it instead of validating it.
             message.take_snapshot();
             return Ok(());
         }
@@ -59,7 +61,8 @@ impl<C> Node<C> {
         if is_rival { Err("the term has another leader") } else { Ok(()) }
     }
 
-    /// Checks a `MsgTimeoutNow`, with which a leader that hands over tells this node to start an election at once.
+    /// Checks a `MsgTimeoutNow`, with which a leader that hands over tells this node to start an election at
+    /// once.
     fn validate_leadership_handover(&self, message: &Message) -> Result<(), DropReason> {
         let raft = &self.raw.raft;
         let is_from_leader = message.term == raft.term && message.from == raft.leader_id;
@@ -83,8 +86,8 @@ impl<C> Node<C> {
         Ok(())
     }
 
-    /// Fails if a heartbeat's commit index is beyond this node's log. The leader never sends a commit index above what this node
-    /// has acknowledged, so entries were lost. Call this only for a valid message.
+    /// Fails if a heartbeat's commit index is beyond this node's log. The leader never sends a commit index
+    /// above what this node has acknowledged, so entries were lost. Call this only for a valid message.
     pub(super) fn check_nothing_was_lost(&self, message: &Message) -> Result<(), Fatal> {
         let last = self.last_index();
         let is_current_heartbeat =
@@ -96,8 +99,8 @@ impl<C> Node<C> {
     }
 }
 
-/// Whether peers exchange this type of message. Proposals and reads reach the leader as calls, never as Raft messages. All
-/// remaining types are local to a node.
+/// Whether peers exchange this type of message. Proposals and reads reach the leader as calls, never as Raft
+/// messages. All remaining types are local to a node.
 fn is_sent_between_peers(message_type: MessageType) -> bool {
     matches!(
         message_type,

@@ -1,4 +1,5 @@
-//! The simulated driver: passes events to the replicas, and performs their effects on the simulated network and disks.
+//! The simulated driver: passes events to the replicas, and performs their effects on the simulated network
+//! and disks.
 
 use protobuf::Message as _;
 
@@ -47,7 +48,8 @@ impl Cluster {
         }
     }
 
-    /// Lets the replica propose and apply log entries, performs the resulting effects, and schedules its next wake-up.
+    /// Lets the replica propose and apply log entries, performs the resulting effects, and schedules its next
+    /// wake-up.
     fn flush(&mut self, id: NodeId) {
         let now = self.read_clocks(id);
         let Some(replica) = self.node_mut(id).replica.as_mut() else { return };
@@ -64,7 +66,8 @@ impl Cluster {
                 for effect in effects {
                     self.perform(id, effect);
                 }
-                // Like the driver, report undelivered permits only after all effects, so that new effects stay in order.
+                // Like the driver, report undelivered permits only after all effects, so that new effects
+                // stay in order.
                 for permit in std::mem::take(&mut self.undelivered) {
                     self.handle(id, Event::Undelivered(permit));
                 }

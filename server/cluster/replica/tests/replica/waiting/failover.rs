@@ -65,7 +65,8 @@ fn a_retry_gets_its_earlier_grant_without_queueing_again() {
         cluster.crash_keeping_writes(old_leader, usize::from(seed.is_multiple_of(2)));
         let new_leader = cluster.wait_for_leader();
 
-        // The retry gets the slot, whether or not its first attempt was committed. It has waited 500 ms, and `b` 499 ms.
+        // The retry gets the slot, whether or not its first attempt was committed. It has waited 500 ms, and
+        // `b` 499 ms.
         let retry = cluster
             .send_call(new_leader, already_waited_ms(500, as_retry(acquire_waiting(Some("a"), MINUTE_MS))));
         let other = cluster

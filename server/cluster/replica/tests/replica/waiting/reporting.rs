@@ -37,8 +37,8 @@ fn the_queue_length_in_a_denial_excludes_requests_that_will_time_out_before_thei
     let period = Nanos::from_secs(20);
     let window = LimitKind::SlidingWindow(SlidingWindow::new(2, period, 100));
 
-    // Nine requests wait for up to 10 s, 30 s, 50 s or 10 minutes, and each 20 s make room for `amount` of them. `expected` has
-    // the number of requests that count as ahead, for each of these waits.
+    // Nine requests wait for up to 10 s, 30 s, 50 s or 10 minutes, and each 20 s make room for `amount` of
+    // them. `expected` has the number of requests that count as ahead, for each of these waits.
     for (resource, amount, expected) in [
         (token_bucket_resource(1, period), 1, [0, 1, 2, 10]),
         (resource_with_limit("window", window), 2, [0, 2, 4, 10]),
@@ -135,7 +135,8 @@ fn usage_lists_waiting_requests_by_consumer_and_priority() {
         .iter()
         .map(|figures| (figures.consumer.as_str(), figures.waiting, figures.uses.len()))
         .collect();
-    // The waiting requests are counted as [low, medium, high]. The last number counts the limits that the consumer uses.
+    // The waiting requests are counted as [low, medium, high]. The last number counts the limits that the
+    // consumer uses.
     assert_eq!(reported, [("holds", [0, 1, 0], 1), ("waits", [2, 0, 1], 0)]);
     let oldest = usage.consumers[1].oldest_wait.unwrap();
     assert!((Nanos::from_millis(1_000)..Nanos::from_millis(1_200)).contains(&oldest), "{oldest}");

@@ -1,8 +1,8 @@
 //! Waiting requests get the full rate of a limit, although each grant needs a commit.
 //!
-//! With the seeded bug `one-turn-a-round`, the
-//! leader neither makes up for grants that fell due during a commit, nor grants a slot in the commit that releases it. With
-//! `catch-up-overtakes`, it makes up for such grants before it queues the requests that arrived during a stall.
+//! With the seeded bug `one-turn-a-round`, the leader neither makes up for grants that fell due during a
+//! commit, nor grants a slot in the commit that releases it. With `catch-up-overtakes`, it makes up for such
+//! grants before it queues the requests that arrived during a stall.
 
 use super::*;
 

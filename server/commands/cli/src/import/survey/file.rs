@@ -1,8 +1,9 @@
-//! The second pass of planning an import. The first pass has decided each row separately. This pass corrects those decisions by
-//! comparing the whole file with earlier runs.
+//! The second pass of planning an import. The first pass has decided each row separately. This pass corrects
+//! those decisions by comparing the whole file with earlier runs.
 //!
-//! Each row has an entry in the plan, with an `Action`. A `Changed` row is not sent, because it was already sent with different
-//! content. An entry may also have a `Doubt`: a `risk` to ask the user about, and the `safe_action` if the user declines to send.
+//! Each row has an entry in the plan, with an `Action`. A `Changed` row is not sent, because it was already
+//! sent with different content. An entry may also have a `Doubt`: a `risk` to ask the user about, and the
+//! `safe_action` if the user declines to send.
 
 use std::collections::HashMap;
 
@@ -24,7 +25,8 @@ use crate::{
 };
 
 impl Survey<'_> {
-    /// Counts the already sent rows that `--skip-filled` leaves out, so that they are not mistaken for rows that were removed.
+    /// Counts the already sent rows that `--skip-filled` leaves out, so that they are not mistaken for rows
+    /// that were removed.
     pub fn account_for_skipped_rows(&mut self) -> Result<(), Failure> {
         if !self.rows.listed_results.exist() {
             return Ok(());
@@ -53,7 +55,8 @@ impl Survey<'_> {
         Ok(())
     }
 
-    /// Plans to repeat the already sent updates of one record. The user must confirm an update that has side effects.
+    /// Plans to repeat the already sent updates of one record. The user must confirm an update that has side
+    /// effects.
     fn plan_resend(&mut self, rows: &[Update]) {
         for row in rows {
             let entry = &mut self.plan.entries[row.index];
@@ -66,8 +69,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Passes the risk of an update on to the rows above it for the same record. If the user leaves out the risky row, those
-    /// rows must be left out too, or they would overwrite the record with older values.
+    /// Passes the risk of an update on to the rows above it for the same record. If the user leaves out the
+    /// risky row, those rows must be left out too, or they would overwrite the record with older values.
     fn pass_risk_to_rows_above(&mut self, rows: &[Update]) {
         let mut risk_below = None;
         for row in rows.iter().rev() {
@@ -81,8 +84,9 @@ impl Survey<'_> {
         }
     }
 
-    /// Counts the calls of the file's imports that are newer than its oldest update, and belong to none of its rows.
-    /// The `unordered` calls among them belong to no chain (a sequence of writes that the proxy sends in order).
+    /// Counts the calls of the file's imports that are newer than its oldest update, and belong to none of
+    /// its rows. The `unordered` calls among them belong to no chain (a sequence of writes that the proxy
+    /// sends in order).
     async fn other_later_calls(&self) -> Result<LaterCalls, Failure> {
         let mut others = LaterCalls::default();
         let Some(oldest) = self.updates.iter().filter_map(|update| Some(update.write?.id)).min() else {
@@ -106,8 +110,8 @@ impl Survey<'_> {
         Ok(others)
     }
 
-    /// Takes the file for a new version of other imports' list if most of the keys that they share have unchanged rows. A row
-    /// with another of those keys is then an edit, and no new record.
+    /// Takes the file for a new version of other imports' list if most of the keys that they share have
+    /// unchanged rows. A row with another of those keys is then an edit, and no new record.
     pub fn recognise_same_list(&mut self) {
         if self.unchanged_shared_keys <= self.changed_shared_keys || self.has_moved_row {
             return;
@@ -123,7 +127,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Stops trusting `--key` if the file seems renumbered: some row has moved to another key, and some key has new content.
+    /// Stops trusting `--key` if the file seems renumbered: some row has moved to another key, and some key
+    /// has new content.
     pub fn distrust_renumbered_keys(&mut self) {
         if self.has_moved_row && self.plan.count(Action::Changed) > 0 {
             // The later checks trust a match by `--key` only while this is set.
@@ -131,10 +136,12 @@ impl Survey<'_> {
         }
     }
 
-    /// Marks an already sent create as `Changed` if a later call, which matches no row of this file, went to the same record.
-    /// Some vendors update records by POST, so that call may have overwritten the row's values.
+    /// Marks an already sent create as `Changed` if a later call, which matches no row of this file, went to
+    /// the same record. Some vendors update records by POST, so that call may have overwritten the row's
+    /// values.
     pub fn mark_overwritten_creates(&mut self) {
-        // For each record, find the newest call among the archived rows that the file no longer has. Call ids grow over time.
+        // For each record, find the newest call among the archived rows that the file no longer has. Call ids
+        // grow over time.
         let mut newest_call_by_record = HashMap::new();
         for row in self.unmatched_archive_rows() {
             if let Some(record) = row.record {
@@ -142,8 +149,8 @@ impl Survey<'_> {
                 *last = parse_call_id(&row.listed_result.call).max(*last);
             }
         }
-        // Trust the proxy's `followed_by` only if the path names one record, as `/contacts/{id}` does. With other paths, a
-        // later call for the same email address may have created a separate object.
+        // Trust the proxy's `followed_by` only if the path names one record, as `/contacts/{id}` does. With
+        // other paths, a later call for the same email address may have created a separate object.
         let path_names_record = self.rows.mapping.path_ends_with_placeholder();
         for create in &self.creates {
             let entry = &mut self.plan.entries[create.index];
@@ -157,7 +164,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Records in the plan how many rows of earlier runs this file lacks, and whether their record ids or keys are at stake.
+    /// Records in the plan how many rows of earlier runs this file lacks, and whether their record ids or
+    /// keys are at stake.
     pub fn count_missing_rows(&mut self, imports: &[Import]) {
         let recognised_rows = self.recognised_rows();
         let earlier_runs: &[Import] = if self.has_new_tag_or_target(recognised_rows) { &[] } else { imports };
@@ -178,8 +186,9 @@ impl Survey<'_> {
         self.plan.has_expired_keys = expired_keys > self.rows_only_in_results;
     }
 
-    /// Removes the risk from unrecognised rows that must be new. For example, if earlier runs sent 100 rows and the file still
-    /// has all 100, any further row is new. If the file has only 99 of them, a further row may be an edit of the missing row.
+    /// Removes the risk from unrecognised rows that must be new. For example, if earlier runs sent 100 rows
+    /// and the file still has all 100, any further row is new. If the file has only 99 of them, a further row
+    /// may be an edit of the missing row.
     pub async fn clear_risk_of_new_rows(&mut self) -> Result<(), Failure> {
         // An edited row keeps its `--key`, so it would have been recognised.
         let may_be_edited = self.plan.missing_sent_rows > 0 && !self.earlier_runs_used_this_key().await?;
@@ -192,8 +201,8 @@ impl Survey<'_> {
         Ok(())
     }
 
-    /// Whether earlier runs have identified their rows by this run's `--key`. If they share no row with this file, asks the
-    /// proxy for a sample of their results under that key.
+    /// Whether earlier runs have identified their rows by this run's `--key`. If they share no row with this
+    /// file, asks the proxy for a sample of their results under that key.
     async fn earlier_runs_used_this_key(&self) -> Result<bool, Failure> {
         if !self.rows.has_key_column || self.had_run_without_key_column {
             return Ok(false);
@@ -221,24 +230,27 @@ impl Survey<'_> {
 
     /// The number of this file's rows that earlier runs are known to have sent.
     fn recognised_rows(&self) -> u64 {
-        // Do not count matches that rest on `--key` alone. The keys may be row numbers, which an unrelated file has too.
+        // Do not count matches that rest on `--key` alone. The keys may be row numbers, which an unrelated
+        // file has too.
         let matches_only_by_key = self.rows.has_key_column && !self.was_file_imported_before;
         let recognised_calls = if matches_only_by_key { 0 } else { self.matched_calls.len() as u64 };
         recognised_calls + self.rows_only_in_results
     }
 
-    /// Whether the run has a `--repeat` tag or a new target. The proxy's counts of sent rows then say nothing about it, because
-    /// they include the calls under other tags and to the previous target.
+    /// Whether the run has a `--repeat` tag or a new target. The proxy's counts of sent rows then say nothing
+    /// about it, because they include the calls under other tags and to the previous target.
     fn has_new_tag_or_target(&self, recognised_rows: u64) -> bool {
         let has_tag = !self.rows.label.tag.is_empty();
-        // Results files of 0.5.0 record no tag, so assume that they have this run's tag if any row was recognised.
+        // Results files of 0.5.0 record no tag, so assume that they have this run's tag if any row was
+        // recognised.
         let continues_run_of_0_5 = self.rows.listed_results.are_from_0_5() && recognised_rows > 0;
         let has_new_target = self.rows.has_results_of_other_target && recognised_rows == 0;
         (has_tag && !continues_run_of_0_5) || has_new_target
     }
 
-    /// Guards against an unrelated file with the same name and the same `--key` values. Asks before cancelling a call that may
-    /// belong to such a file, and keeps that file's call ids and results out of this file's results.
+    /// Guards against an unrelated file with the same name and the same `--key` values. Asks before
+    /// cancelling a call that may belong to such a file, and keeps that file's call ids and results out of
+    /// this file's results.
     pub fn protect_unrelated_files(&mut self) {
         for entry in &mut self.plan.entries {
             if entry.action == Action::Send
@@ -248,7 +260,8 @@ impl Survey<'_> {
                     .doubt
                     .get_or_insert(Doubt { risk: Risk::OldVersionWaits, safe_action: Action::LeaveOut });
             }
-            // A `Changed` row shows the call and the result of its other version, which may be a row of the unrelated file.
+            // A `Changed` row shows the call and the result of its other version, which may be a row of the
+            // unrelated file.
             let safe_action = entry.doubt.map_or(entry.action, |doubt| doubt.safe_action);
             if safe_action == Action::Changed && !self.was_file_imported_before {
                 entry.call = None;
@@ -257,9 +270,9 @@ impl Survey<'_> {
         }
     }
 
-    /// Records the imports that this file replaces, so that their failed calls are no longer retried. The file must contain all
-    /// sent rows of the import, or have the import's name plus earlier results or a matching call. The name alone is not
-    /// enough, because a colleague's file may have it too.
+    /// Records the imports that this file replaces, so that their failed calls are no longer retried. The
+    /// file must contain all sent rows of the import, or have the import's name plus earlier results or a
+    /// matching call. The name alone is not enough, because a colleague's file may have it too.
     pub fn find_superseded(&mut self, imports: &[Import]) {
         let has_results = self.rows.listed_results.exist() || !self.rows.archive.rows().is_empty();
         for import in imports {

@@ -1,12 +1,12 @@
 //! Asks the proxy whether the rows of an import were sent before, by looking up their idempotency keys.
 //!
-//! A row's usual key comes from its request, or from the column that `--key` names. An import is identified by the `consumer` of
-//! its calls.
+//! A row's usual key comes from its request, or from the column that `--key` names. An import is identified
+//! by the `consumer` of its calls.
 //!
-//! Besides its usual key, a row may have been sent under three other keys. An earlier run may have had no `--key`.
-//! Tollgate 0.5.0 turned some rows into different requests,
-//! which have different keys. And a row gets a key that is scoped to its import if another import has already sent different
-//! content with the same `--key` value.
+//! Besides its usual key, a row may have been sent under three other keys. An earlier run may have had no
+//! `--key`. Tollgate 0.5.0 turned some rows into different requests, which have different keys. And a row
+//! gets a key that is scoped to its import if another import has already sent different content with the same
+//! `--key` value.
 
 use tollgate_import::KeyGenerator;
 use tollgate_proxy_api::{
@@ -22,7 +22,8 @@ use crate::{
     },
 };
 
-/// The number of rows that are looked up to test a guess about a whole file, such as that it is a copy of another.
+/// The number of rows that are looked up to test a guess about a whole file, such as that it is a copy of
+/// another.
 pub const SAMPLE_ROWS: usize = 20;
 
 /// The proxy's answer about a row.
@@ -36,8 +37,8 @@ pub struct KeyLookup {
     pub version_of_other_import: Option<Version>,
 }
 
-/// Returns one answer for each row of `chunk`. Tries the usual keys, the keys of 0.5.0, the keys scoped to this import, the
-/// keys scoped to the other `imports`, and finally the keys without `--key`.
+/// Returns one answer for each row of `chunk`. Tries the usual keys, the keys of 0.5.0, the keys scoped to
+/// this import, the keys scoped to the other `imports`, and finally the keys without `--key`.
 pub async fn find(
     rows: &Rows<'_>,
     chunk: &[KeyedRow],
@@ -78,7 +79,8 @@ pub async fn find(
     Ok(found)
 }
 
-/// Updates `found` with the creates and lookups that a run without `--key` has sent. Updates are safe to send again.
+/// Updates `found` with the creates and lookups that a run without `--key` has sent. Updates are safe to send
+/// again.
 async fn find_without_key_column(
     rows: &Rows<'_>,
     chunk: &[KeyedRow],
@@ -109,8 +111,8 @@ async fn find_without_key_column(
     Ok(())
 }
 
-/// Updates `found` with the creates that version 0.5.0 sent as a different request. Only creates are checked, because repeating
-/// an update or a lookup makes no duplicate record.
+/// Updates `found` with the creates that version 0.5.0 sent as a different request. Only creates are checked,
+/// because repeating an update or a lookup makes no duplicate record.
 async fn find_under_keys_of_0_5(
     rows: &Rows<'_>,
     chunk: &[KeyedRow],
@@ -144,7 +146,8 @@ async fn find_under_own_scoped_keys(
 ) -> Result<(), Failure> {
     let indexes: Vec<_> = (0..chunk.len()).collect();
     for (index, answer) in look_up_import_scoped_keys(rows, chunk, &indexes, &rows.label.import).await? {
-        // Prefer any call under the import's own key, unless the same request was already found under another key.
+        // Prefer any call under the import's own key, unless the same request was already found under another
+        // key.
         let has_call = answer.id.is_some();
         if has_call && !is_already_sent(&found[index].answer) {
             found[index].answer = answer;
@@ -154,8 +157,8 @@ async fn find_under_own_scoped_keys(
     Ok(())
 }
 
-/// Updates `found` with the rows that another `import` has sent under its own keys, as happens if this file is a copy of that
-/// import's file. Checks only the rows whose usual key belongs to a different request.
+/// Updates `found` with the rows that another `import` has sent under its own keys, as happens if this file
+/// is a copy of that import's file. Checks only the rows whose usual key belongs to a different request.
 async fn find_copies(
     rows: &Rows<'_>,
     chunk: &[KeyedRow],
@@ -187,8 +190,8 @@ async fn find_copies(
     Ok(())
 }
 
-/// Looks up the rows at these `indexes` of `chunk`, under the keys that are specific to `import`. Returns each answer with its
-/// index. Only a POST with `--key` has such a key, so other rows get no answer.
+/// Looks up the rows at these `indexes` of `chunk`, under the keys that are specific to `import`. Returns
+/// each answer with its index. Only a POST with `--key` has such a key, so other rows get no answer.
 async fn look_up_import_scoped_keys(
     rows: &Rows<'_>,
     chunk: &[KeyedRow],

@@ -1,6 +1,7 @@
 //! Compares the input with the proxy's current state, if the input is the results file of an earlier run.
 //!
-//! Such a file lists each row's call with the state that it had then. The call may have finished or been retried since.
+//! Such a file lists each row's call with the state that it had then. The call may have finished or been
+//! retried since.
 
 use std::collections::HashMap;
 
@@ -14,10 +15,12 @@ use crate::{
 
 /// Checks what has become of the calls that the input lists as not succeeded.
 ///
-/// Returns the calls that their rows may replace, because they have failed or are unfinished: the state of each, by row index.
+/// Returns the calls that their rows may replace, because they have failed or are unfinished: the state of
+/// each, by row index.
 ///
-/// A call that is listed as not performed may have been performed since, for example after `tollgate calls retry`. Its listed
-/// result in `chunk` is then set to `Changed`, so that the row counts as sent.
+/// A call that is listed as not performed may have been performed since, for example after
+/// `tollgate calls retry`. Its listed result in `chunk` is then set to `Changed`, so that the row counts as
+/// sent.
 pub async fn refresh(rows: &Rows<'_>, chunk: &mut [KeyedRow]) -> Result<HashMap<usize, CallState>, Failure> {
     let mut listed_results = Vec::new();
     let mut ids = Vec::new();

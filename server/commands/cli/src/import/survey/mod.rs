@@ -1,4 +1,5 @@
-//! Gathers the facts about each row, from the proxy and from files of results, and turns them into a [`Plan`]. It changes nothing.
+//! Gathers the facts about each row, from the proxy and from files of results, and turns them into a
+//! [`Plan`]. It changes nothing.
 
 mod file;
 mod key_lookup;
@@ -18,7 +19,8 @@ use super::{
 };
 use crate::Failure;
 
-/// The working state while `tollgate import` compares its input with earlier runs, to find the rows that still need to be sent.
+/// The working state while `tollgate import` compares its input with earlier runs, to find the rows that
+/// still need to be sent.
 struct Survey<'r> {
     rows: &'r Rows<'r>,
     plan: Plan,
@@ -30,15 +32,18 @@ struct Survey<'r> {
     rows_only_in_results: u64,
     /// The indexes of the rows of earlier results files (`Rows::archive`) that match a row of this file.
     matched_archive_rows: HashSet<usize>,
-    /// The waiting calls that can be cancelled without asking, because they certainly belong to rows of this file.
+    /// The waiting calls that can be cancelled without asking, because they certainly belong to rows of this
+    /// file.
     cancellable_calls: HashSet<CallId>,
-    /// Whether some row proves that this file was imported before: it lists an earlier result, or equals an earlier request.
+    /// Whether some row proves that this file was imported before: it lists an earlier result, or equals an
+    /// earlier request.
     was_file_imported_before: bool,
     /// Whether earlier results have the request of some row under another `--key`.
     has_moved_row: bool,
     /// Whether a run without `--key` has sent some row.
     had_run_without_key_column: bool,
-    /// How many of the keys that other imports have sent have the same request in this file, and how many have another.
+    /// How many of the keys that other imports have sent have the same request in this file, and how many
+    /// have another.
     unchanged_shared_keys: u64,
     changed_shared_keys: u64,
     /// The creates whose key another import has sent with another request: the row's index, and that call.
@@ -104,7 +109,8 @@ pub async fn plan_rows(rows: &Rows<'_>, row_count: usize) -> Result<Plan, Failur
         }
     }
 
-    // Then correct the decisions by facts about the whole file. Only the imports that concern this file matter for that.
+    // Then correct the decisions by facts about the whole file. Only the imports that concern this file
+    // matter for that.
     imports.retain(|import| {
         survey.plan.imports.contains(&import.consumer) && survey.plan.resources.contains(&import.resource)
     });

@@ -1,11 +1,12 @@
 //! Gathers the facts about one row, and makes its entry in the plan.
 //!
-//! This is the first pass of planning an import. It looks for earlier attempts to send the row in three places. They are the
-//! proxy's stored call with the row's idempotency key, the result columns of the input, and the archive of other results files.
+//! This is the first pass of planning an import. It looks for earlier attempts to send the row in three
+//! places. They are the proxy's stored call with the row's idempotency key, the result columns of the input,
+//! and the archive of other results files.
 //!
-//! A *listed* result is read from result columns. A stored call is a *version of the row* if it has the row's request or belongs
-//! to this import. If such a call counts as sent, it is the row's *related* call. A related call with exactly the row's request
-//! is also *identical*.
+//! A *listed* result is read from result columns. A stored call is a *version of the row* if it has the row's
+//! request or belongs to this import. If such a call counts as sent, it is the row's *related* call. A
+//! related call with exactly the row's request is also *identical*.
 
 use tollgate_import::{Archive, ListedResult, ListedState};
 use tollgate_proxy_api::{
@@ -36,8 +37,8 @@ struct EarlierResult<'a> {
 }
 
 impl Survey<'_> {
-    /// Decides what to do with one row, and stores its entry in the plan. `replaceable_call` is the state of the call that the
-    /// input lists for the row, if the row may replace that call.
+    /// Decides what to do with one row, and stores its entry in the plan. `replaceable_call` is the state of
+    /// the call that the input lists for the row, if the row may replace that call.
     pub fn plan_row(
         &mut self,
         keyed: &KeyedRow,
@@ -97,8 +98,8 @@ impl Survey<'_> {
         Ok(())
     }
 
-    /// Lets a waiting call be cancelled without a question if it certainly belongs to this row: either the input names the call,
-    /// or the call has the same request and is paused because of its credential.
+    /// Lets a waiting call be cancelled without a question if it certainly belongs to this row: either the
+    /// input names the call, or the call has the same request and is paused because of its credential.
     fn allow_cancelling_own_call(
         &mut self,
         entry: &mut Entry,
@@ -117,7 +118,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Notes whether the row shows that this file was imported before, or that its `--key` values were renumbered.
+    /// Notes whether the row shows that this file was imported before, or that its `--key` values were
+    /// renumbered.
     fn note_file_identity(&mut self, keyed: &KeyedRow, history: &RowHistory) {
         // The row has moved if the archive has its request, but not under its present `--key`.
         self.has_moved_row |= self.rows.has_key_column
@@ -127,7 +129,8 @@ impl Survey<'_> {
             || history.stored_call.is_some_and(|stored_call| stored_call.has_same_request);
     }
 
-    /// Notes whether another import has sent the row's key, and whether the row is the same as in an earlier file.
+    /// Notes whether another import has sent the row's key, and whether the row is the same as in an earlier
+    /// file.
     fn note_shared_key(
         &mut self,
         keyed: &KeyedRow,
@@ -152,8 +155,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Notes the calls at the proxy that belong to this row, so that they are not counted as other calls. A call is *ordered* if
-    /// the proxy knows its place in a sequence, such as the writes to one record.
+    /// Notes the calls at the proxy that belong to this row, so that they are not counted as other calls. A
+    /// call is *ordered* if the proxy knows its place in a sequence, such as the writes to one record.
     fn note_matched_calls(&mut self, entry: &Entry, history: &RowHistory, answer: &Answer) {
         if let Some(call) = history.related_call() {
             self.matched_calls.insert(call.id, MatchedCall { is_ordered: answer.ordered });
@@ -163,7 +166,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Notes an update or an already sent create, so that the second pass can check whether a later call has overwritten it.
+    /// Notes an update or an already sent create, so that the second pass can check whether a later call has
+    /// overwritten it.
     fn note_write(&mut self, keyed: &KeyedRow, history: &RowHistory, answer: &Answer) {
         let write = history
             .identical_call()
@@ -184,8 +188,8 @@ impl Survey<'_> {
         }
     }
 
-    /// Adds the import of the row's earlier call to the plan, and compares that call's credential with this run's. Even a failed
-    /// call links its import to this file, although its row does not count as sent.
+    /// Adds the import of the row's earlier call to the plan, and compares that call's credential with this
+    /// run's. Even a failed call links its import to this file, although its row does not count as sent.
     fn link_earlier_import(&mut self, entry: &mut Entry, history: &RowHistory, earlier: EarlierCall) {
         let sent_calls = self.calls_by_import.entry(earlier.consumer.clone()).or_default();
         let counts_as_sent = history.related_call().is_some();
@@ -209,12 +213,14 @@ impl Survey<'_> {
             has_same_request,
             is_erased: earlier.erased,
             is_superseded: answer.superseded,
-            // `answer.stuck` names a call that is paused because of its credential: the stored call, or a call ahead of it.
+            // `answer.stuck` names a call that is paused because of its credential: the stored call, or a
+            // call ahead of it.
             is_stuck: answer.stuck == answer.id && has_same_request,
         })
     }
 
-    /// The index of the archived row that has this row's key. Another import's row counts only if it is the same create.
+    /// The index of the archived row that has this row's key. Another import's row counts only if it is the
+    /// same create.
     fn find_in_archive(&self, keyed: &KeyedRow, kind: CallKind) -> Option<(usize, Version)> {
         let (index, digest) = self.rows.archive.find_by_key(&keyed.key)?;
         let listed_result = &self.rows.archive.rows()[index].listed_result;
@@ -227,7 +233,8 @@ impl Survey<'_> {
         if is_of_this_import || is_same_create { Some((index, version)) } else { None }
     }
 
-    /// Notes the archived rows that match this row, and counts the row if only results files show that it was sent.
+    /// Notes the archived rows that match this row, and counts the row if only results files show that it was
+    /// sent.
     fn note_earlier_results(&mut self, history: &RowHistory, results: &[EarlierResult<'_>]) {
         for result in results {
             if let ResultSource::Archive(index) = result.source {
@@ -263,7 +270,8 @@ fn find_earlier_results<'a>(
     results
 }
 
-/// Records the row's earlier call in `entry`: the call that the proxy has, or else the call of the first earlier result.
+/// Records the row's earlier call in `entry`: the call that the proxy has, or else the call of the first
+/// earlier result.
 fn link_earlier_call(entry: &mut Entry, history: &RowHistory, results: &[EarlierResult<'_>]) {
     entry.is_sent_only_according_to_input = history.is_listed_as_sent() && history.identical_call().is_none();
     if let Some(stored_call) = history.related_call() {
@@ -276,7 +284,8 @@ fn link_earlier_call(entry: &mut Entry, history: &RowHistory, results: &[Earlier
     }
 }
 
-/// The call's first complete result, or else its first result. Results of 0.5.0 name no call, so they match any call.
+/// The call's first complete result, or else its first result. Results of 0.5.0 name no call, so they match
+/// any call.
 fn best_result_of_call<'a>(
     results: &'a [EarlierResult<'a>],
     call: Option<CallId>,
@@ -288,14 +297,16 @@ fn best_result_of_call<'a>(
     complete.or_else(|| of_call.next())
 }
 
-/// Records in `entry` how the row gets an idempotency key if it is sent, and which waiting call must be cancelled first.
+/// Records in `entry` how the row gets an idempotency key if it is sent, and which waiting call must be
+/// cancelled first.
 fn choose_key(entry: &mut Entry, history: &RowHistory, answer: &Answer) {
     // The row would wait behind a call that is paused because of its credential, so that call must go.
     entry.call_to_cancel = parse_call_id(&answer.stuck);
     let Some(stored_call) = history.stored_call else { return };
     let has_failed = stored_call.state == CallState::Failed;
     if !stored_call.is_version_of_row() && !has_failed {
-        // Another import uses the key for other content. Leave its call alone, and use a key that is specific to this import.
+        // Another import uses the key for other content. Leave its call alone, and use a key that is specific
+        // to this import.
         entry.has_import_scoped_key = true;
         entry.call_to_cancel = entry.call_to_cancel.filter(|id| *id != stored_call.id);
     } else if entry.risk() == Some(Risk::OldVersionWaits) {

@@ -1,8 +1,8 @@
 //! Decides whether an import must resend updates that an earlier run has already sent.
 //!
-//! Suppose that one run sets a contact's city to Paris, a second run sets it to Rome, and the file now says Paris again. The
-//! row was sent before, but skipping it would leave Rome. So a record's rows are skipped only if they were the last writes to
-//! that record. Otherwise they are all sent again, in file order.
+//! Suppose that one run sets a contact's city to Paris, a second run sets it to Rome, and the file now says
+//! Paris again. The row was sent before, but skipping it would leave Rome. So a record's rows are skipped
+//! only if they were the last writes to that record. Otherwise they are all sent again, in file order.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,8 @@ pub struct Update {
     pub index: usize,
     /// A hash that is equal for rows that update the same record.
     pub record: Option<Digest>,
-    /// How the request identifies its record, which says how reliably other writes to that record can be detected.
+    /// How the request identifies its record, which says how reliably other writes to that record can be
+    /// detected.
     pub identified_by: IdentifiedBy,
     /// The earlier call with the row's request.
     pub write: Option<Write>,
@@ -31,7 +32,8 @@ pub struct Write {
     pub followed_by: Option<CallId>,
 }
 
-/// Groups the rows by record, each group in file order. A row whose record is unknown forms a group of its own.
+/// Groups the rows by record, each group in file order. A row whose record is unknown forms a group of its
+/// own.
 pub fn by_record(updates: &[Update]) -> Vec<Vec<Update>> {
     let mut alone = Vec::new();
     let mut records = HashMap::<Digest, Vec<Update>>::new();
@@ -44,15 +46,16 @@ pub fn by_record(updates: &[Update]) -> Vec<Vec<Update>> {
     alone.into_iter().chain(records.into_values()).collect()
 }
 
-/// Whether the already sent `rows` of one record are still its latest writes, so that they need not be sent again. `others`
-/// counts the import's later calls that belong to no row of the file.
+/// Whether the already sent `rows` of one record are still its latest writes, so that they need not be sent
+/// again. `others` counts the import's later calls that belong to no row of the file.
 pub fn are_last_writes(rows: &[Update], others: LaterCalls) -> bool {
     // Require all sent rows to come before all unsent rows.
     let writes: Vec<_> = rows.iter().map_while(|row| row.write).collect();
     if rows[writes.len()..].iter().any(|row| row.write.is_some()) {
         return false;
     }
-    // Require that they were sent in file order, with no other write between or after them. Call ids grow over time.
+    // Require that they were sent in file order, with no other write between or after them. Call ids grow
+    // over time.
     for (index, write) in writes.iter().enumerate() {
         let next = writes.get(index + 1).map(|next| next.id);
         let is_out_of_order = next.is_some_and(|next| next < write.id);
@@ -61,8 +64,9 @@ pub fn are_last_writes(rows: &[Update], others: LaterCalls) -> bool {
             return false;
         }
     }
-    // Rule out later calls that may have written to this record unnoticed. The less reliably a row identifies its record, the
-    // more calls are suspect. `unordered` counts the calls that the proxy cannot assign to a record.
+    // Rule out later calls that may have written to this record unnoticed. The less reliably a row identifies
+    // its record, the more calls are suspect. `unordered` counts the calls that the proxy cannot assign to a
+    // record.
     rows.iter().all(|row| match row.identified_by {
         IdentifiedBy::Key => true,
         IdentifiedBy::Id => others.unordered == 0,

@@ -1,20 +1,22 @@
 //! Finds the bytes of request targets that need escaping, in a stream of HTTP/1 requests.
 //!
-//! The parser reads a request line and its headers, skips the body, and starts again. After anything unexpected it stops, and
-//! all further bytes pass unchanged.
+//! The parser reads a request line and its headers, skips the body, and starts again. After anything
+//! unexpected it stops, and all further bytes pass unchanged.
 
-/// Number of bytes kept from the start of each line. It is enough to parse the headers that frame a body, and chunk sizes.
+/// Number of bytes kept from the start of each line. It is enough to parse the headers that frame a body, and
+/// chunk sizes.
 const LINE_BYTES_MAX: usize = 64;
 
 const CONTENT_LENGTH: &str = "content-length:";
 const TRANSFER_ENCODING: &str = "transfer-encoding:";
 
-/// A minimal HTTP/1 parser that tracks where each request starts, so that headers and bodies are never changed.
+/// A minimal HTTP/1 parser that tracks where each request starts, so that headers and bodies are never
+/// changed.
 pub(super) struct Framing {
     state: ParserState,
     line: LineStart,
-    /// The state that the parser enters after the request's headers. Headers such as `Content-Length` and `Transfer-Encoding`
-    /// change it, because they say where the body ends.
+    /// The state that the parser enters after the request's headers. Headers such as `Content-Length` and
+    /// `Transfer-Encoding` change it, because they say where the body ends.
     after_head: ParserState,
 }
 
@@ -33,7 +35,8 @@ enum ParserState {
         left: u64,
     },
     Trailer,
-    /// Parsing has stopped, and all bytes pass unchanged: escaping is disabled, or the input is HTTP/2 or malformed.
+    /// Parsing has stopped, and all bytes pass unchanged: escaping is disabled, or the input is HTTP/2 or
+    /// malformed.
     Stopped,
 }
 

@@ -1,7 +1,8 @@
 //! The errors that are reported for invalid presets, and for resources that use a preset wrongly.
 //!
-//! `ACME_PRESET`, in `mod.rs`, is a valid preset for the vendor `acme`. It has the plans `basic` and `large`, the parameter
-//! `seats` (at most 100), and the limit `daily`. `large` also has the concurrency limit `search`.
+//! `ACME_PRESET`, in `mod.rs`, is a valid preset for the vendor `acme`. It has the plans `basic` and `large`,
+//! the parameter `seats` (at most 100), and the limit `daily`. `large` also has the concurrency limit
+//! `search`.
 
 use super::*;
 

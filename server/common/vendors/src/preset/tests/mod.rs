@@ -145,7 +145,8 @@ fn every_built_in_plan_has_a_dispatch_tolerance_of_at_least_200_ms() {
     }
 }
 
-/// A smoothing bucket is a token bucket, such as `minute-spread`, that spreads the calls of the fixed window `minute` evenly.
+/// A smoothing bucket is a token bucket, such as `minute-spread`, that spreads the calls of the fixed window
+/// `minute` evenly.
 #[test]
 fn every_preset_bucket_that_smooths_a_fixed_window_refills_at_the_rate_of_that_window() {
     let mut spread = Vec::new();
@@ -172,7 +173,8 @@ fn every_preset_bucket_that_smooths_a_fixed_window_refills_at_the_rate_of_that_w
         }
     }
 
-    // Hourly spreading starts in shadow mode, because users must decide whether their imports may take that long.
+    // Hourly spreading starts in shadow mode, because users must decide whether their imports may take that
+    // long.
     for (label, is_in_shadow) in &spread {
         assert_eq!(*is_in_shadow, label.ends_with("hourly-spread"), "{label}");
     }
@@ -189,7 +191,8 @@ fn overriding_a_fixed_window_also_resizes_its_smoothing_bucket_by_default() {
     };
     let enforced = |capacity, refill, period_seconds| (capacity, refill, period_seconds, false);
     let shadow = |capacity, refill, period_seconds| (capacity, refill, period_seconds, true);
-    // The plan allows 200 calls a minute. The capacity is a twentieth of the window's amount, but at least 10 here.
+    // The plan allows 200 calls a minute. The capacity is a twentieth of the window's amount, but at least 10
+    // here.
     let window = "[[resource.limit]]\nname = \"minute\"\namount = 500\nperiod = \"30s\"\n";
     let spread = "[[resource.limit]]\nname = \"minute-spread\"\n";
     assert_eq!(bucket(""), enforced(10, 200, 60));
@@ -199,7 +202,8 @@ fn overriding_a_fixed_window_also_resizes_its_smoothing_bucket_by_default() {
     let small = window.replace("500", "50");
     assert_eq!(bucket(&small), enforced(10, 50, 30), "a call that costs 10 fits, as it fits the window");
 
-    // The bucket is in shadow mode if its window is in shadow mode, or is a sliding window, which frees capacity call by call.
+    // The bucket is in shadow mode if its window is in shadow mode, or is a sliding window, which frees
+    // capacity call by call.
     assert_eq!(bucket(&format!("{window}shadow = true")), shadow(25, 500, 30));
     let sliding = format!("{window}kind = \"sliding_window\"\n");
     assert_eq!(bucket(&sliding), shadow(10, 200, 60));
@@ -279,7 +283,8 @@ fn a_resource_inherits_the_operation_costs_of_its_preset() {
         costs.collect::<Vec<_>>()
     };
     let cost = |operation: &str, cost| (operation.to_owned(), cost);
-    // An operation that costs 1 is listed if a costlier operation follows it, because the first matching pattern applies.
+    // An operation that costs 1 is listed if a costlier operation follows it, because the first matching
+    // pattern applies.
     assert_eq!(costs(""), [cost("search/own", 1), cost("search", 3)]);
     let overridden = "[[resource.operation_cost]]\noperation = \"search\"\ncost = 5";
     assert_eq!(costs(overridden), [cost("search", 5), cost("search/own", 1)]);
@@ -301,7 +306,8 @@ fn a_resource_inherits_known_operations_from_its_preset_unless_it_accepts_all_op
         (resource.known_operations.join(" "), resource.unknown_operations())
     };
     let expected = |operations: &str, others| (operations.to_owned(), others);
-    // The daily limit counts every operation, so unknown operations are accepted unless the resource says otherwise.
+    // The daily limit counts every operation, so unknown operations are accepted unless the resource says
+    // otherwise.
     assert_eq!(known_operations(ACME_PRESET, ""), expected("", Accept));
     assert_eq!(known_operations(ACME_PRESET, "unknown_operations = \"refuse\""), expected("search", Refuse));
     assert_eq!(

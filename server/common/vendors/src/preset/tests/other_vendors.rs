@@ -86,7 +86,8 @@ fn anthropic_rate_limits_and_overload_are_refusals_but_the_spend_limit_is_not() 
         anthropic-ratelimit-output-tokens-remaining: 7200
         anthropic-ratelimit-output-tokens-reset: 2026-11-22T10:01:00Z";
     let report = read_with_error_code("anthropic", head, "rate_limit_error");
-    // The wait comes from `retry-after`, and not from the later time at which the exhausted bucket is full again.
+    // The wait comes from `retry-after`, and not from the later time at which the exhausted bucket is full
+    // again.
     assert_limited_for_secs(&report, 12);
     assert_eq!(exhausted_limits(&report), ["input-tokens"]);
     assert_eq!(remaining_and_total(&report, "output-tokens"), (Some(7_200), Some(8_000)));

@@ -1,15 +1,17 @@
 //! Merges single calls into a vendor's batch call, and splits the response into their results.
 //!
-//! For example, 100 queued calls that each update one contact become one request with 100 records. `MergeRule::item` prepares
-//! each call, `Batch::add` collects the calls, `Batch::body` builds the request, and `Batch::split` reads the response. A call's
-//! "place" is its index in the batch.
+//! For example, 100 queued calls that each update one contact become one request with 100 records.
+//! `MergeRule::item` prepares each call, `Batch::add` collects the calls, `Batch::body` builds the request,
+//! and `Batch::split` reads the response. A call's "place" is its index in the batch.
 //!
-//! **Invariant:** a batch produces only successes. A record that the vendor rejects is sent again alone, so every error that a
-//! user sees is the vendor's response to the user's own call.
+//! **Invariant:** a batch produces only successes. A record that the vendor rejects is sent again alone, so
+//! every error that a user sees is the vendor's response to the user's own call.
 //!
-//! **Invariant:** a record counts as rejected only if the response says so. A record that the response omits is not rejected.
+//! **Invariant:** a record counts as rejected only if the response says so. A record that the response omits
+//! is not rejected.
 //!
-//! A [`Pointer`] is a path into a JSON document, such as `/results`. A [`Template`] is a text with at most one variable.
+//! A [`Pointer`] is a path into a JSON document, such as `/results`. A [`Template`] is a text with at most
+//! one variable.
 //!
 //! Bodies are handled as raw JSON, because parsing would round long numbers.
 
@@ -72,8 +74,8 @@ struct AddedField {
     value: Template,
 }
 
-/// A value that identifies a call, such as its record's id, so that the call can be found in the batch's response. It is unique
-/// within a batch, without regard to case.
+/// A value that identifies a call, such as its record's id, so that the call can be found in the batch's
+/// response. It is unique within a batch, without regard to case.
 #[derive(Clone, Debug)]
 struct Key {
     value: Variable,
@@ -121,14 +123,16 @@ enum KeyValue {
 pub struct Batch<'r> {
     rule: &'r MergeRule,
     items: Vec<Item>,
-    /// The key values of the calls so far, each with the key's index in the rule. Used to keep duplicates out of the batch.
+    /// The key values of the calls so far, each with the key's index in the rule. Used to keep duplicates out
+    /// of the batch.
     used_keys: BTreeSet<(usize, String)>,
 }
 
 impl MergeRule {
     /// Prepares a call for merging. Returns `None` if the rule does not cover the call.
     pub fn item(&self, method: &Method, path: &str, body: &[u8]) -> Option<Item> {
-        // The vendor may reject a path with escapes or unusual characters. Merging replaces the path, and would hide that error.
+        // The vendor may reject a path with escapes or unusual characters. Merging replaces the path, and
+        // would hide that error.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte);
         if *method != self.method || !path.bytes().all(is_plain) {
             return None;
@@ -204,7 +208,8 @@ impl Key {
 }
 
 impl Item {
-    /// Fills a template with a captured segment of this call's path, or with `place` if the variable is `{place}`.
+    /// Fills a template with a captured segment of this call's path, or with `place` if the variable is
+    /// `{place}`.
     fn fill(&self, template: &Template, place: usize) -> String {
         match template.variable() {
             Some(Variable::Path(name)) if name == PLACE => template.fill(&place.to_string()),

@@ -1,4 +1,5 @@
-//! Reads the `[[merge]]` tables of a preset. Each says how single calls are combined into a vendor's batch call.
+//! Reads the `[[merge]]` tables of a preset. Each says how single calls are combined into a vendor's batch
+//! call.
 
 use tollgate_definitions::toml_reader::{Reader, Section};
 
@@ -11,8 +12,8 @@ use crate::{
     },
 };
 
-/// The maximum batch size. Before a batch is sent, one storage transaction marks all its calls as `sending`. The bound keeps that
-/// transaction short, because the batch's permit is unused until it commits.
+/// The maximum batch size. Before a batch is sent, one storage transaction marks all its calls as `sending`.
+/// The bound keeps that transaction short, because the batch's permit is unused until it commits.
 const BATCH_SIZE_MAX: usize = 500;
 
 /// Reads the merge rules. `reader` collects their faults.

@@ -1,10 +1,11 @@
 //! Finds each call's result in the response to a batch.
 //!
-//! The batch's merge rule has pointers into the response's JSON: `results.at` leads to the list of results, a key's `at` to the
-//! value that identifies a result's call, and its `rejected_at` to the values of rejected calls.
+//! The batch's merge rule has pointers into the response's JSON: `results.at` leads to the list of results, a
+//! key's `at` to the value that identifies a result's call, and its `rejected_at` to the values of rejected
+//! calls.
 //!
-//! A response can mention a call more than once, such as in both its results and its errors. A call gets a result only if all
-//! mentions agree.
+//! A response can mention a call more than once, such as in both its results and its errors. A call gets a
+//! result only if all mentions agree.
 
 use std::collections::BTreeMap;
 
@@ -36,12 +37,13 @@ struct Mention {
     part: Part,
 }
 
-/// Maps a key's index in the rule and its value to a call's index. A key identifies a call: if the first key is the record's id,
-/// `(0, "42")` leads to the call for record 42.
+/// Maps a key's index in the rule and its value to a call's index. A key identifies a call: if the first key
+/// is the record's id, `(0, "42")` leads to the call for record 42.
 type CallIndexByKey = BTreeMap<(usize, String), usize>;
 
 impl Batch<'_> {
-    /// Whether this status says that nothing was written, and that smaller batches of the same records may succeed.
+    /// Whether this status says that nothing was written, and that smaller batches of the same records may
+    /// succeed.
     pub fn is_rejected_with(&self, status: u16) -> bool {
         self.rule.rejects_all.contains(&status) || status == TOO_LARGE
     }
@@ -107,7 +109,8 @@ impl Batch<'_> {
         if is_matched_by_order && raw_results.len() != self.items.len() {
             return;
         }
-        // Each result is needed twice: parsed to find its call, and raw to pass it on with its long numbers intact.
+        // Each result is needed twice: parsed to find its call, and raw to pass it on with its long numbers
+        // intact.
         let parsed_results =
             rule.results.at.select(document).into_iter().filter_map(Value::as_array).flatten();
         for (position, (raw, result)) in raw_results.into_iter().zip(parsed_results).enumerate() {

@@ -1,4 +1,5 @@
-//! Tests how batch requests are split into parts, and how rate limit errors (refusals) are found inside batches and streams.
+//! Tests how batch requests are split into parts, and how rate limit errors (refusals) are found inside
+//! batches and streams.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ const MULTIPART_RESPONSE: &str = "--b\r\nContent-Type: application/http\r\nConte
     HTTP/1.1 200 OK\r\n\r\n{}\r\n--b\r\nContent-Type: multipart/mixed; boundary=c\r\n\r\n\
     --c\r\nContent-Type: application/http\r\n\r\nHTTP/1.1 429 Too Many\r\nRetry-After: 7\r\n\r\n{\"error\": {}}\r\n--c--\r\n--b--";
 
-/// Splits a batch request, and formats each part as `ID METHOD PATH?QUERY`. The id and the query may be empty.
+/// Splits a batch request, and formats each part as `ID METHOD PATH?QUERY`. The id and the query may be
+/// empty.
 fn split_batch_request(vendor: &str, body: &str) -> Vec<String> {
     let parts = preset(vendor).batch.as_ref().unwrap().requests(body.as_bytes()).into_iter();
     parts

@@ -7,7 +7,8 @@ use tollgate_vendors::{
     usage::{FormModel, family_of},
 };
 
-/// A reader that finds the field `model` in a multipart upload. The uploads below use `--b` as their boundary.
+/// A reader that finds the field `model` in a multipart upload. The uploads below use `--b` as their
+/// boundary.
 fn form_reader() -> FormModel {
     FormModel::new(&crate::bodies::preset("openai").usage.as_ref().unwrap().request)
 }

@@ -1,4 +1,5 @@
-//! Tests of bodies that are read while they stream: LLM token counts, prompts, batches, and rate limit errors inside a success.
+//! Tests of bodies that are read while they stream: LLM token counts, prompts, batches, and rate limit errors
+//! inside a success.
 
 mod batches;
 mod excerpts;
@@ -18,8 +19,8 @@ fn preset(vendor: &str) -> &'static Preset {
     preset
 }
 
-/// Returns what `BodyReader` finds in a body: JSON excerpts with the wanted fields, or the parts of a batch. Asserts that the
-/// result does not depend on the chunk size.
+/// Returns what `BodyReader` finds in a body: JSON excerpts with the wanted fields, or the parts of a batch.
+/// Asserts that the result does not depend on the chunk size.
 fn read_body(read_options: impl Fn() -> ReadOptions, body: &str) -> Vec<Piece> {
     let read_in_chunks_of = |chunk_size: usize| {
         let mut reader = BodyReader::new(read_options());

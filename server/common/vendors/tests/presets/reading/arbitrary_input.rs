@@ -51,7 +51,8 @@ fn arbitrary_rule() -> impl Strategy<Value = HeaderRule> {
     })
 }
 
-/// Random bytes, and texts that resemble valid values: numbers, `used/limit` pairs, `k=` lists, durations and dates.
+/// Random bytes, and texts that resemble valid values: numbers, `used/limit` pairs, `k=` lists, durations and
+/// dates.
 fn arbitrary_value() -> impl Strategy<Value = Vec<u8>> {
     let almost_valid = prop_oneof![
         "[-+]?[0-9]{0,25}(\\.[0-9]{0,25})?",
@@ -99,7 +100,8 @@ proptest! {
         prop_assert!(report.retry_after.is_none() || status >= 400);
     }
 
-    /// An extra header never makes a report less strict, unless it states a retry time, which overrides the inferred wait.
+    /// An extra header never makes a report less strict, unless it states a retry time, which overrides the
+    /// inferred wait.
     #[test]
     fn adding_a_response_header_never_raises_the_parsed_limit_or_remaining_quota(
         rules in vec(arbitrary_rule(), 1..6),

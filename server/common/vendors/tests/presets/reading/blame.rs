@@ -1,5 +1,5 @@
-//! Tests what an error is blamed on: the call, the API key, the account's credit, or the vendor. A rate limit error (a refusal)
-//! has no blame. The rules come from the built-in presets.
+//! Tests what an error is blamed on: the call, the API key, the account's credit, or the vendor. A rate limit
+//! error (a refusal) has no blame. The rules come from the built-in presets.
 
 use tollgate_vendors::{
     Blame::{Call, Credit, Key, Vendor},

@@ -1,4 +1,5 @@
-//! Tests how numbers are read from rate limit headers: plain counts, pairs such as `32/40`, and lists such as `r=50;t=30`.
+//! Tests how numbers are read from rate limit headers: plain counts, pairs such as `32/40`, and lists such as
+//! `r=50;t=30`.
 
 use tollgate_vendors::{
     COUNT_MAX, FigureMeaning, HeaderRule, Problem, Profile, ReportedFigures, TimeFormat, VendorResponse,

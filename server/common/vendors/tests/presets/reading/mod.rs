@@ -37,7 +37,8 @@ fn read_single_header(meaning: FigureMeaning, value: &[u8]) -> Report {
     profile.read(&VendorResponse { status: 500, headers: &[("X", value)], codes: &[] }, received_at())
 }
 
-/// Returns why a header's value was ignored as invalid, if one was. Asserts that nothing else was then read from the response.
+/// Returns why a header's value was ignored as invalid, if one was. Asserts that nothing else was then read
+/// from the response.
 fn reason_ignored(report: Report) -> Option<Problem> {
     let problem = report.ignored.first().map(|Ignored { problem, .. }| *problem)?;
     assert_eq!(Report { ignored: vec![], ..report.clone() }, Report::default(), "{report:?}");

@@ -1,4 +1,5 @@
-//! Tests the scope of a vendor's refusal (rate limit error): which calls must then wait, and which calls continue.
+//! Tests the scope of a vendor's refusal (rate limit error): which calls must then wait, and which calls
+//! continue.
 //!
 //! Calls are written `operation@subject`.
 
@@ -9,7 +10,8 @@ use crate::reading::test_limiter::{OVERALL_LIMIT, TestLimiter, vendor_response};
 
 const RETRY_IN_40S: (&str, &str) = ("Retry-After", "40");
 
-/// A GitHub response that reports a bucket (one of its quotas, such as `core` or `search`) as empty for 1800 seconds.
+/// A GitHub response that reports a bucket (one of its quotas, such as `core` or `search`) as empty for 1800
+/// seconds.
 fn github_empty_bucket(status: u32, bucket: &str, more: &[(&str, &str)], body: &str) -> VendorFeedback {
     let empty = [
         ("x-ratelimit-resource", bucket),
@@ -180,7 +182,8 @@ fn a_notion_refusal_pauses_all_calls_unless_it_names_the_endpoint() {
 
 #[test]
 fn the_resource_limits_decide_which_calls_a_refusal_pauses_if_the_preset_sets_no_scope() {
-    // Replace Slack's refusal patterns, the `[[limited]]` tables, with one that names a limit but states no scope.
+    // Replace Slack's refusal patterns, the `[[limited]]` tables, with one that names a limit but states no
+    // scope.
     let slack = &Presets::embedded().select("slack").unwrap().0.text;
     let limits = &slack[..slack.find("[[limited]]").unwrap()];
     let mut presets = Presets::embedded().clone();

@@ -1,4 +1,5 @@
-//! Tests the presets against recorded refusals (rate limit errors) in `refusals/VENDOR`. A line `===` separates the entries:
+//! Tests the presets against recorded refusals (rate limit errors) in `refusals/VENDOR`. A line `===`
+//! separates the entries:
 //!
 //! ```text
 //! source: https://docs.example.com/limits
@@ -9,8 +10,8 @@
 //! Retry-After: 30
 //! ```
 //!
-//! `reads:` is the expected result, in which `concerns` is the scope: the calls that must wait. A response with a time in its
-//! body also has a `received:` line, with the time at which the test reads it.
+//! `reads:` is the expected result, in which `concerns` is the scope: the calls that must wait. A response
+//! with a time in its body also has a `received:` line, with the time at which the test reads it.
 //!
 //! Record a response with `curl --include`. If a source shows only part of a response, so does the file.
 
@@ -134,7 +135,8 @@ fn every_refusal_pattern_has_a_recorded_response() {
     }
 }
 
-/// This includes the plain 429, which a preset gets without `concerns` if its file does not mention that status.
+/// This includes the plain 429, which a preset gets without `concerns` if its file does not mention that
+/// status.
 #[test]
 fn every_built_in_refusal_pattern_states_its_scope() {
     for preset in Presets::embedded().iter() {

@@ -199,7 +199,8 @@ fn the_longest_valid_retry_header_sets_the_wait() {
 
 #[test]
 fn retry_after_takes_precedence_over_the_reset_time_of_an_exhausted_limit() {
-    // Without `Retry-After`, the wait lasts until the latest reset of an exhausted limit, which is the daily limit here.
+    // Without `Retry-After`, the wait lasts until the latest reset of an exhausted limit, which is the daily
+    // limit here.
     let both =
         [("x-minute-left", "0"), ("x-minute-reset", "20"), ("x-daily-left", "0"), ("x-daily-reset", "7200")];
     assert_eq!(wait_ms(429, &both, NO_CODE), Some(7_200_000));
@@ -225,7 +226,8 @@ fn a_refusal_pattern_can_set_a_minimum_or_default_wait() {
     assert_eq!(wait_ms(423, &[("Retry-After", "1")], NO_CODE), Some(2_000));
     assert_eq!(wait_ms(423, &[("Retry-After", "3")], NO_CODE), Some(3_000));
 
-    // The pattern for 420 has a `default_wait` of 60 seconds, which applies only if the response states no time.
+    // The pattern for 420 has a `default_wait` of 60 seconds, which applies only if the response states no
+    // time.
     assert_eq!(wait_ms(420, &[], NO_CODE), Some(60_000));
     assert_eq!(wait_ms(420, &[("Retry-After", "3")], NO_CODE), Some(3_000));
     assert_eq!(wait_ms(420, &[("x-minute-left", "0"), ("x-minute-reset", "20")], NO_CODE), Some(20_000));
@@ -260,7 +262,8 @@ fn retry_after_is_read_only_from_error_responses() {
         assert_eq!(wait(status), Some(Duration::from_secs(9)), "{status}");
     }
 
-    // A successful response causes no wait even if it exhausts a limit, because the limiter's own counters handle that.
+    // A successful response causes no wait even if it exhausts a limit, because the limiter's own counters
+    // handle that.
     assert_eq!(
         read_response(&profile, 200, &[("x-daily-left", "0"), ("x-daily-reset", "60")], NO_CODE).retry_after,
         None

@@ -20,8 +20,8 @@ fn read_response(profile: &Profile, status: u16, headers: &str) -> Report {
 fn an_exhausted_quota_is_detected_from_each_common_rate_limit_header_format() {
     let with_unix_reset =
         format!("X-Rate-Limit-Remaining: 0\nX-Rate-Limit-Reset: {}", received_at().as_second() + 3_000);
-    // Each case expects the seconds until the reset and the size of the quota. In the IETF's headers, `r` is the remaining
-    // amount, `t` the seconds until the reset, and `q` the size.
+    // Each case expects the seconds until the reset and the size of the quota. In the IETF's headers, `r` is
+    // the remaining amount, `t` the seconds until the reset, and `q` the size.
     for (headers, expected) in [
         (
             "RateLimit: \"day\";r=7;t=900, \"min\";r=0;t=30\nRateLimit-Policy: \"day\";q=99, \"min\";q=8;w=60",

@@ -1,5 +1,5 @@
-//! A test limiter with one resource whose calls a vendor refuses. It covers the path from a resource file and a raw response to
-//! the limiter's decisions.
+//! A test limiter with one resource whose calls a vendor refuses. It covers the path from a resource file and
+//! a raw response to the limiter's decisions.
 
 use tollgate_control::Controller;
 use tollgate_definitions::message::definition;
@@ -80,7 +80,8 @@ impl TestLimiter {
         self
     }
 
-    /// Reports refusals of three operations of one user, after which the controller pauses all calls that they concern.
+    /// Reports refusals of three operations of one user, after which the controller pauses all calls that
+    /// they concern.
     pub fn report_three_refusals(mut self, subject: &str, feedback: &VendorFeedback) -> TestLimiter {
         for operation in ["a", "b", "c"] {
             self = self.report_refusal(&format!("{operation}@{subject}"), feedback);

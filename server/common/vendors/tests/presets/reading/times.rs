@@ -52,7 +52,8 @@ fn each_time_format_is_parsed_and_detected() {
     ];
     for (format, text, expected) in cases {
         assert_eq!(parsed_wait(format, text), Some(expected), "{format:?} {text:?}");
-        // Format detection gives the same result, except for a delay in milliseconds, which looks like seconds.
+        // Format detection gives the same result, except for a delay in milliseconds, which looks like
+        // seconds.
         if format != Milliseconds {
             assert_eq!(parsed_wait(Any, text), Some(expected), "{text:?}");
         }

@@ -1,4 +1,5 @@
-//! Tests the verdict on a response: whether the vendor performed the call, and why it failed. Most cases are in TOML files.
+//! Tests the verdict on a response: whether the vendor performed the call, and why it failed. Most cases are
+//! in TOML files.
 
 use http::Method;
 use tollgate_definitions::toml_reader::{Reader, Section, parse};
@@ -22,7 +23,8 @@ fn parse_routes(text: &str) -> Routes {
     routes
 }
 
-/// Judges the request and the response of one `[[case]]` table. The status 0 stands for a call that got no response.
+/// Judges the request and the response of one `[[case]]` table. The status 0 stands for a call that got no
+/// response.
 fn judge_case(case: &Value) -> Judgement {
     let text = |key| case.get(key).map_or("", |value| value.as_str().unwrap());
     let preset = case.get("preset").map(|_| Presets::embedded().select(text("preset")).unwrap().0);
@@ -171,7 +173,8 @@ fn a_429_is_attributed_to_a_limit_only_if_headers_show_that_limit_nearly_exhaust
         assert!(report.limited);
         report
     };
-    // With at most 1/20 left, the daily limit counts as exhausted. The empty scope means that all calls are affected.
+    // With at most 1/20 left, the daily limit counts as exhausted. The empty scope means that all calls are
+    // affected.
     for remaining in [0, 40] {
         let report = report_with_remaining(remaining);
         assert_eq!(report.exhausted.len(), 1);

@@ -3,7 +3,8 @@
 use http::Method;
 use tollgate_vendors::preset::{self, Presets};
 
-/// A preset whose amounts come from parameters. `hourly` has no default. `credits` defaults to 0, which leaves its limit out.
+/// A preset whose amounts come from parameters. `hourly` has no default. `credits` defaults to 0, which
+/// leaves its limit out.
 const PRESET: &str = r#"
 vendor = "acme"
 title = "Acme"

@@ -1,9 +1,10 @@
-//! Which calls the presets mark as reads or as unsafe to repeat. A mark must not change how a call is counted.
+//! Which calls the presets mark as reads or as unsafe to repeat. A mark must not change how a call is
+//! counted.
 
 use super::match_preset_route;
 
-/// The columns are a call's vendor, method and URL, followed by its expected `idempotent` setting, operation and subject.
-/// `-` means none.
+/// The columns are a call's vendor, method and URL, followed by its expected `idempotent` setting, operation
+/// and subject. `-` means none.
 const CALLS: &str = "
     airtable        PUT    /v0/appA/People                                               false -              appA
     airtable        PUT    /v0/appA/People/rec1                                          -     -              appA

@@ -1,4 +1,5 @@
-//! The presets' rules for merging: which calls they cover, the batches that they build, and how they read the responses.
+//! The presets' rules for merging: which calls they cover, the batches that they build, and how they read the
+//! responses.
 
 use tollgate_vendors::{
     preset::{self, Presets},
@@ -85,7 +86,8 @@ fn hubspot_batch_results_are_matched_to_calls_by_trace_id_or_email() {
     ];
     let errors = r#"[{"context": {"objectWriteTraceId": ["2", "4"]}}, {"message": "names no record"}]"#;
     let response = format!(r#"{{"results": [{}], "errors": {errors}}}"#, results.join(","));
-    // Call 0 is matched by email, and call 1 by trace id. Call 2 is rejected, 3 is not mentioned, and 4 is in both lists.
+    // Call 0 is matched by email, and call 1 by trace id. Call 2 is rejected, 3 is not mentioned, and 4 is in
+    // both lists.
     let expected =
         [done(201, results[1]), done(201, results[0]), Part::Rejected, Part::Unaccounted, Part::Unaccounted];
     assert_eq!(batch.split(207, response.as_bytes()), expected);

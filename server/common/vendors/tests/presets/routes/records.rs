@@ -2,7 +2,8 @@
 
 use super::match_preset_route;
 
-/// The record ids, separated by commas, or `?` if the call may concern any record. `new` stands for a record that it creates.
+/// The record ids, separated by commas, or `?` if the call may concern any record. `new` stands for a record
+/// that it creates.
 fn record_ids(vendor: &str, call: &str, body: &str) -> String {
     match_preset_route(vendor, call)
         .records(Some(body.as_bytes()))

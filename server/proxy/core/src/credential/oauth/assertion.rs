@@ -1,6 +1,7 @@
 //! The signed statement with which a client gets a token in the JWT bearer grant (RFC 7523).
 //!
-//! Google's service accounts and Salesforce both take RS256, with the client as the issuer (checked in December 2026).
+//! Google's service accounts and Salesforce both take RS256, with the client as the issuer (checked in
+//! December 2026).
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::{
@@ -28,10 +29,11 @@ pub struct Claims<'a> {
     pub exp: u64,
 }
 
-/// Finds the key in a text, which may also be a service account's JSON or a variable with escaped line breaks.
+/// Finds the key in a text, which may also be a service account's JSON or a variable with escaped line
+/// breaks.
 pub fn read_key(text: &str) -> Result<String, &'static str> {
-    // Undo the escapes, and turn quotes into line breaks. The PEM markers then have their own lines, and the parser skips the
-    // rest.
+    // Undo the escapes, and turn quotes into line breaks. The PEM markers then have their own lines, and the
+    // parser skips the rest.
     let unescaped = text.replace(r"\r", "").replace(r"\n", "\n").replace(r"\/", "/").replace('"', "\n");
     key_pair(&unescaped)
         .map(|_| unescaped)

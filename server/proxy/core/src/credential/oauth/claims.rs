@@ -3,8 +3,9 @@
 //! A claim is a
 //! time-limited, exclusive right to use one version of a grant's refresh token.
 //!
-//! The vault's lock protects only the proxies that share the vault. The cluster also notices a second state directory, a copy of
-//! one, and a database that has lost a refresh: all of them have an older version than the cluster knows.
+//! The vault's lock protects only the proxies that share the vault. The cluster also notices a second state
+//! directory, a copy of one, and a database that has lost a refresh: all of them have an older version than
+//! the cluster knows.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -54,7 +55,8 @@ impl Claims {
         })
     }
 
-    /// Reports the record's version, which ends this proxy's claim. The caller must hold the grant's lock in the vault.
+    /// Reports the record's version, which ends this proxy's claim. The caller must hold the grant's lock in
+    /// the vault.
     pub async fn report(&self, record: &Record) {
         // After a failure, the grant stays unreported, and the upkeep of grants repeats the report.
         if let Ok(Some(_)) = self.send(record, Duration::ZERO).await {
@@ -62,12 +64,14 @@ impl Claims {
         }
     }
 
-    /// Whether the configured refresh token (version 0) was replaced, and this proxy has yet to report the current version.
+    /// Whether the configured refresh token (version 0) was replaced, and this proxy has yet to report the
+    /// current version.
     pub fn is_unreported(&self, record: &Record) -> bool {
         record.version > 0 && !self.reported.lock().contains(&record.id)
     }
 
-    /// Claims the token for the time `lasts`. Zero only reports the version. Returns `None` if the cluster is too old for claims.
+    /// Claims the token for the time `lasts`. Zero only reports the version. Returns `None` if the cluster is
+    /// too old for claims.
     async fn send(&self, record: &Record, lasts: Duration) -> Result<Option<ClaimRefreshResponse>, Error> {
         let request = ClaimRefreshRequest {
             resource: record.owner.resource.clone(),

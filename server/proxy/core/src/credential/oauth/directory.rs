@@ -16,8 +16,9 @@ use tokio::task::spawn_blocking;
 
 use super::record::{FORMAT, GrantId, Record};
 
-/// The format of a file that only says to which database ("store") its grant has moved. The file is kept because a proxy that
-/// finds none would use the first token again. Version 0.4.0 does not know this format, and so fails instead.
+/// The format of a file that only says to which database ("store") its grant has moved. The file is kept
+/// because a proxy that finds none would use the first token again. Version 0.4.0 does not know this format,
+/// and so fails instead.
 const FORMAT_MOVED: u32 = 2;
 
 pub struct Directory(pub PathBuf);
@@ -56,13 +57,14 @@ impl Directory {
         self.0.join(format!("oauth-{id}.json"))
     }
 
-    /// The ids of all grants that have a file. A proxy creates the directory only for its first grant, so it may be missing.
+    /// The ids of all grants that have a file. A proxy creates the directory only for its first grant, so it
+    /// may be missing.
     pub async fn ids(&self) -> Result<Vec<GrantId>, String> {
         blocking(&self.0, list).await
     }
 
-    /// The records in all files that can be read. A damaged file must not hide the others, so only [`Directory::record`] reports
-    /// it.
+    /// The records in all files that can be read. A damaged file must not hide the others, so only
+    /// [`Directory::record`] reports it.
     pub async fn records(&self) -> Result<Vec<Record>, String> {
         let mut records = Vec::new();
         for id in self.ids().await? {

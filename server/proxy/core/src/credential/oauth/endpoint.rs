@@ -1,4 +1,5 @@
-//! Asks an authorization server's token endpoint for an access token (RFC 6749, sections 4.4 and 6, and RFC 7523).
+//! Asks an authorization server's token endpoint for an access token (RFC 6749, sections 4.4 and 6, and RFC
+//! 7523).
 
 use std::{
     fmt,
@@ -49,8 +50,8 @@ pub struct Endpoint {
     /// Signs an *assertion*: a JWT that the client exchanges for an access token.
     private_key: Option<Secret>,
     subject: Option<Secret>,
-    /// Whether Basic authentication form-encodes the client's id and secret, as the RFC says. Many servers expect them unencoded,
-    /// so `request` tries both ways, and remembers here which has worked.
+    /// Whether Basic authentication form-encodes the client's id and secret, as the RFC says. Many servers
+    /// expect them unencoded, so `request` tries both ways, and remembers here which has worked.
     encodes_basic: AtomicBool,
 }
 
@@ -88,7 +89,8 @@ impl Endpoint {
         has_changed
     }
 
-    /// The values that errors must not reveal. The client's id and the subject are loaded like secrets, but are not among them.
+    /// The values that errors must not reveal. The client's id and the subject are loaded like secrets, but
+    /// are not among them.
     fn confidential_values(&self) -> impl Iterator<Item = &Secret> {
         self.client_secret.iter().chain(&self.first_refresh_token).chain(&self.private_key)
     }
@@ -114,7 +116,8 @@ impl Endpoint {
         hex(digest(&SHA256, settings.as_bytes()).as_ref())
     }
 
-    /// A text that changes when the settings or secrets change. It contains the secrets, so it must not be logged.
+    /// A text that changes when the settings or secrets change. It contains the secrets, so it must not be
+    /// logged.
     pub fn identity(&self) -> Arc<str> {
         self.confidential_values()
             .fold(self.fingerprint(), |text, secret| text + "\n" + &secret.current())
@@ -149,7 +152,8 @@ impl Endpoint {
         IssuedTokens { access, refresh_token: fields.refresh_token().map(str::to_owned) }
     }
 
-    /// Sends the request. If the server does not recognize the client, tries the other encoding of Basic authentication.
+    /// Sends the request. If the server does not recognize the client, tries the other encoding of Basic
+    /// authentication.
     async fn post_in_either_encoding(
         &self,
         refresh_token: Option<&str>,
@@ -194,8 +198,8 @@ impl Endpoint {
         {
             match frame {
                 Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
-                // Keep truncated JSON, because it may hold the new refresh token. A truncated form is useless, because nothing
-                // shows whether its last value is complete.
+                // Keep truncated JSON, because it may hold the new refresh token. A truncated form is
+                // useless, because nothing shows whether its last value is complete.
                 Err(_) if head.status.is_success() && bytes.contains(&b'{') => break,
                 Err(error) => return Err(error),
             }
@@ -230,7 +234,8 @@ impl Endpoint {
         if let Some(basic) = self.basic_header(encodes_basic) {
             request = request.header(header::AUTHORIZATION, basic);
         } else if self.private_key.is_none() || self.client_secret.is_some() {
-            // A signed assertion already identifies the client, so it needs these fields only to send a client secret.
+            // A signed assertion already identifies the client, so it needs these fields only to send a
+            // client secret.
             form.append_pair("client_id", &self.client_id.current())
                 .extend_pairs(self.client_secret.as_ref().map(|secret| ("client_secret", secret.current())));
         }
@@ -300,7 +305,8 @@ impl Endpoint {
         }
     }
 
-    /// The server's explanation of an error, shortened and without the secrets that were sent. Each part begins with a colon.
+    /// The server's explanation of an error, shortened and without the secrets that were sent. Each part
+    /// begins with a colon.
     fn redacted_explanation(&self, body: &Fields, refresh_token: Option<&str>) -> String {
         // Field names are normalized, so `errordescription` finds `error_description`.
         let texts = ["error", "errordescription", "message"].iter().filter_map(|field| body.get(field));
@@ -341,7 +347,8 @@ fn is_temporary_error(status: StatusCode, code: Option<&str>) -> bool {
         || (status.is_success() && code.is_none())
 }
 
-/// Why the server has rejected a request permanently. `refresh_token` is the token that the request has sent, if any.
+/// Why the server has rejected a request permanently. `refresh_token` is the token that the request has sent,
+/// if any.
 fn lasting_cause(code: Option<&str>, refresh_token: Option<&str>) -> Reason {
     match code {
         Some("invalid_grant") if refresh_token.is_some() => Reason::GrantRevoked,

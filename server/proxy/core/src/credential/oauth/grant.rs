@@ -1,7 +1,7 @@
 //! One grant in memory: its access token, and when to get the next one.
 //!
-//! A store that
-//! may be a copy suspends refreshes, because reusing an old refresh token can make the vendor revoke the grant.
+//! A store that may be a copy suspends refreshes, because reusing an old refresh token can make the vendor
+//! revoke the grant.
 //!
 //! A `Trigger` says whether a request needs the token, or the proxy refreshes it in the background.
 
@@ -28,14 +28,15 @@ use crate::parts::refusal::Refusal;
 /// The shortest pause after a failed refresh, and between refreshes of a token that keeps expiring at once.
 pub const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// The longest pause between failed refreshes, and the pause after the authorization server has rejected the grant.
+/// The longest pause between failed refreshes, and the pause after the authorization server has rejected the
+/// grant.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// After this many doublings, `PAUSE_MIN` has passed `PAUSE_MAX`.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// How long calls wait for a refresh before they use the last access token that the proxy has seen. A store can hang for much
-/// longer.
+/// How long calls wait for a refresh before they use the last access token that the proxy has seen. A store
+/// can hang for much longer.
 const FALL_BACK_AFTER: Duration = Duration::from_secs(1);
 
 /// The result of a refresh that has not failed.
@@ -59,7 +60,8 @@ pub struct Grant {
 #[derive(Default)]
 struct State {
     token: Option<AccessToken>,
-    /// The last access token that the vendor rejected. It stays in use while refreshes fail, because it may work for other calls.
+    /// The last access token that the vendor rejected. It stays in use while refreshes fail, because it may
+    /// work for other calls.
     rejected: Option<Arc<str>>,
     /// The history of rejected calls, which tells whether a new token is likely to help.
     rejections: Rejections,
@@ -81,8 +83,8 @@ impl Grant {
         self.endpoint.identity()
     }
 
-    /// The access token, if there is a valid one other than the token that was `rejected` for this call. Starts a refresh if one
-    /// is due.
+    /// The access token, if there is a valid one other than the token that was `rejected` for this call.
+    /// Starts a refresh if one is due.
     pub fn access_token(self: &Arc<Grant>, rejected: Option<&str>) -> Option<Arc<str>> {
         let mut state = self.state.lock();
         self.refresh_if_due(&mut state, Trigger::Request);
@@ -98,8 +100,8 @@ impl Grant {
         Some(token.secret.as_str().into())
     }
 
-    /// Waits for [`access_token`](Grant::access_token). Fails at `deadline`, when the authorization server rejects the grant, or
-    /// when the store suspends the refresh.
+    /// Waits for [`access_token`](Grant::access_token). Fails at `deadline`, when the authorization server
+    /// rejects the grant, or when the store suspends the refresh.
     pub async fn ready(self: &Arc<Grant>, rejected: Option<&str>, deadline: Instant) -> Result<(), Refusal> {
         loop {
             let changed = self.changed.notified();
@@ -122,7 +124,8 @@ impl Grant {
                     let unanswered = || self.endpoint.temporary_error("it has not responded yet");
                     return Err(failure.unwrap_or_else(unanswered).into());
                 }
-                // Nothing signals the end of the pause after a failed refresh, so wake up regularly to start the next one.
+                // Nothing signals the end of the pause after a failed refresh, so wake up regularly to start
+                // the next one.
                 _ => drop(timeout_at(deadline.min(Instant::now() + PAUSE_MIN), changed).await),
             }
         }
@@ -143,9 +146,9 @@ impl Grant {
         }
     }
 
-    /// Records that the vendor has rejected an access token. Returns whether a new token has replaced it or will be requested.
-    /// `is_doubtful` means that the response, such as a 403, may be about the call rather than the token.
-    /// `api_endpoint` is the endpoint of the rejected call, not the token endpoint.
+    /// Records that the vendor has rejected an access token. Returns whether a new token has replaced it or
+    /// will be requested. `is_doubtful` means that the response, such as a 403, may be about the call rather
+    /// than the token. `api_endpoint` is the endpoint of the rejected call, not the token endpoint.
     pub fn reject(&self, secret: &Arc<str>, api_endpoint: &str, is_doubtful: bool) -> bool {
         let mut state = self.state.lock();
         let now = BootInstant::now();
@@ -165,7 +168,8 @@ impl Grant {
         true
     }
 
-    /// Records that the vendor has accepted a call. `was_rejected` says that it had rejected the call with the previous token.
+    /// Records that the vendor has accepted a call. `was_rejected` says that it had rejected the call with
+    /// the previous token.
     pub fn accept(&self, api_endpoint: &str, was_rejected: bool) {
         let rejections = &mut self.state.lock().rejections;
         rejections.record_accepted(api_endpoint);
@@ -179,7 +183,8 @@ impl Grant {
         // A running refresh must end with the secrets that it began with.
         if !self.state.lock().is_refreshing && self.endpoint.reload() {
             let mut state = self.state.lock();
-            // A secret has changed, so forget the old token and failures. A refresh may have begun while the lock was released.
+            // A secret has changed, so forget the old token and failures. A refresh may have begun while the
+            // lock was released.
             *state = State { is_refreshing: state.is_refreshing, ..State::default() };
         }
         self.refresh_if_due(&mut self.state.lock(), trigger);
@@ -220,7 +225,8 @@ impl Grant {
         state.was_suspended = matches!(result, Ok(RefreshOutcome::Suspended));
         let pause = match result {
             Ok(RefreshOutcome::Suspended) => Duration::ZERO,
-            // A call has tried this token while a slow store was being read. The rejection stands, so refresh again at once.
+            // A call has tried this token while a slow store was being read. The rejection stands, so refresh
+            // again at once.
             Ok(RefreshOutcome::Token(token))
                 if token.is_stored && state.rejected.as_deref() == Some(&token.secret) =>
             {
@@ -244,9 +250,9 @@ impl Grant {
         self.changed.notify_waiters();
     }
 
-    /// Runs [`rotate`](Grant::rotate), which gets an access token with the vault's newest refresh token. If that is slow, is
-    /// suspended or fails for now, calls get the last access token that was stored. `first_refresh_token` is the configured
-    /// token, which identifies the grant in the vault.
+    /// Runs [`rotate`](Grant::rotate), which gets an access token with the vault's newest refresh token. If
+    /// that is slow, is suspended or fails for now, calls get the last access token that was stored.
+    /// `first_refresh_token` is the configured token, which identifies the grant in the vault.
     async fn rotate_or_fall_back(
         &self,
         first_refresh_token: &str,

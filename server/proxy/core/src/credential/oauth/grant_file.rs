@@ -15,7 +15,8 @@ use super::{
 pub struct GrantFile {
     directory: Directory,
     id: GrantId,
-    /// The name of the resource or template whose calls use the grant. Empty if Tollgate 0.4.0 wrote the file.
+    /// The name of the resource or template whose calls use the grant. Empty if Tollgate 0.4.0 wrote the
+    /// file.
     pub resource: String,
 }
 
@@ -32,7 +33,8 @@ impl GrantFile {
         Ok(grants)
     }
 
-    /// Stores the grant, unless the store has a newer version. Afterwards, its file only says where it has moved.
+    /// Stores the grant, unless the store has a newer version. Afterwards, its file only says where it has
+    /// moved.
     pub async fn move_to(&self, table: &dyn GrantTable) -> Result<(), String> {
         let row_or_lock_holder = table.try_lock(self.id.to_string()).await?;
         let (row, stored_json) = row_or_lock_holder?;

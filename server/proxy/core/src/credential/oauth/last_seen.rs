@@ -1,5 +1,5 @@
-//! An in-memory copy of the newest tokens that this proxy has seen for each OAuth grant. Calls fall back to it
-//! while the durable token storage cannot be reached.
+//! An in-memory copy of the newest tokens that this proxy has seen for each OAuth grant. Calls fall back to
+//! it while the durable token storage cannot be reached.
 
 use std::collections::HashMap;
 
@@ -15,8 +15,8 @@ impl LastSeen {
         self.0.lock().get(id).cloned()
     }
 
-    /// Keeps the record, unless a newer record of its grant is known. Of two records with the same version of the refresh
-    /// token, the one with the later attempt to refresh is newer.
+    /// Keeps the record, unless a newer record of its grant is known. Of two records with the same version of
+    /// the refresh token, the one with the later attempt to refresh is newer.
     pub fn update(&self, record: &Record) {
         let mut by_id = self.0.lock();
         let recency = |record: &Record| (record.version, record.tried_at);

@@ -4,13 +4,15 @@
 //! directory or in a store that proxies share. A record's *owner* is the resource and the tenant whose
 //! calls use the grant. Its *version* rises whenever the vendor replaces the refresh token.
 //!
-//! Some vendors accept each refresh token once, and revoke the whole grant if it is used again. Five rules prevent that:
+//! Some vendors accept each refresh token once, and revoke the whole grant if it is used again. Five rules
+//! prevent that:
 //!
 //! * A refresh runs in a task of its own, so a caller that hangs up cannot interrupt it.
-//! * A refresh holds the grant's lock in the [`vault`], and first looks for a token that another proxy has stored.
+//! * A refresh holds the grant's lock in the [`vault`], and first looks for a token that another proxy has
+//!   stored.
 //! * The cluster must [confirm](claims) that no proxy has a newer refresh token.
-//! * A store that may be a copy, such as a restored backup, [suspends](GrantTable::suspension_reason) refreshes. Its tokens
-//!   may be outdated, and a cluster that was copied with it would not notice.
+//! * A store that may be a copy, such as a restored backup, [suspends](GrantTable::suspension_reason)
+//!   refreshes. Its tokens may be outdated, and a cluster that was copied with it would not notice.
 //! * The new refresh token is on disk before any call uses the new access token.
 
 mod assertion;
@@ -53,7 +55,8 @@ use crate::{
     connection::TlsConfigBuilder,
 };
 
-/// All grants of a proxy. A grant outlives a reload of the configuration, and upstreams with equal settings share it.
+/// All grants of a proxy. A grant outlives a reload of the configuration, and upstreams with equal settings
+/// share it.
 pub struct Grants {
     context: Arc<RefreshContext>,
     in_use: Mutex<HashMap<GrantKey, Weak<Grant>>>,
@@ -138,7 +141,8 @@ impl Grants {
         self.context.vault.prepare()
     }
 
-    /// The records of all grants. If the store is shared, first moves the records that `is_own` selects from their files into it.
+    /// The records of all grants. If the store is shared, first moves the records that `is_own` selects from
+    /// their files into it.
     pub async fn repair_and_read_all(&self, is_own: impl Fn(&Record) -> bool) -> Result<Vec<Record>, String> {
         self.context.vault.repair_and_read_all(is_own).await
     }
@@ -152,7 +156,8 @@ impl Grants {
         self.context.vault.file_problem(id).await
     }
 
-    /// Takes note of a record that a proxy has saved in the store, so that calls can use it while the store is down.
+    /// Takes note of a record that a proxy has saved in the store, so that calls can use it while the store
+    /// is down.
     pub fn cache_saved_record(&self, record: &[u8]) {
         // An unreadable record is reported when its grant is locked.
         if let Ok(record) = serde_json::from_slice(record) {
@@ -160,7 +165,8 @@ impl Grants {
         }
     }
 
-    /// Whether *upkeep*, the refreshes that the proxy starts by itself for idle grants, waits for an operator.
+    /// Whether *upkeep*, the refreshes that the proxy starts by itself for idle grants, waits for an
+    /// operator.
     pub fn is_upkeep_suspended(&self) -> bool {
         self.context.suspension_reason(Trigger::Upkeep).is_some()
     }
@@ -170,8 +176,9 @@ impl Grants {
         self.context.claims.is_unreported(record)
     }
 
-    /// Makes sure that a grant has a stored record with this owner, and that the cluster knows the record's version.
-    /// `first_refresh_token` is the token that the operator has configured, which identifies the grant.
+    /// Makes sure that a grant has a stored record with this owner, and that the cluster knows the record's
+    /// version. `first_refresh_token` is the token that the operator has configured, which identifies the
+    /// grant.
     pub async fn register(&self, first_refresh_token: &str, owner: &Owner) -> Result<(), String> {
         let RefreshContext { vault, claims, tenants, .. } = &*self.context;
         let max_wait = Duration::ZERO;

@@ -18,8 +18,8 @@ use crate::parts::{hex, refusal::Refusal};
 /// The version of a record's JSON layout.
 pub const FORMAT: u32 = 1;
 
-/// A hash of the refresh token that the operator has configured. So all proxies with that token find the same record, and a new
-/// authorization begins a new one.
+/// A hash of the refresh token that the operator has configured. So all proxies with that token find the same
+/// record, and a new authorization begins a new one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GrantId(pub(super) String);
 
@@ -31,8 +31,8 @@ pub struct Owner {
     pub resource: String,
     /// The customer whose calls use the grant. Empty if all calls share the grant.
     pub tenant: String,
-    /// The tenant's version number (not a time) at its last removal, or 0. If two customers have had the same name, the later
-    /// one has the higher number.
+    /// The tenant's version number (not a time) at its last removal, or 0. If two customers have had the same
+    /// name, the later one has the higher number.
     pub removed_at: u64,
 }
 
@@ -48,11 +48,12 @@ pub struct Record {
     pub id: GrantId,
     #[serde(flatten)]
     pub owner: Owner,
-    /// Rises whenever the vendor replaces the refresh token. It is 0 for the first token, and afterwards roughly the Unix time
-    /// of the refresh in milliseconds.
+    /// Rises whenever the vendor replaces the refresh token. It is 0 for the first token, and afterwards
+    /// roughly the Unix time of the refresh in milliseconds.
     #[serde(default)]
     pub version: u64,
-    /// The Unix time in seconds of the last attempt to refresh, or else the time at which a proxy first saw the grant.
+    /// The Unix time in seconds of the last attempt to refresh, or else the time at which a proxy first saw
+    /// the grant.
     #[serde(default)]
     pub tried_at: u64,
     /// Why that attempt has failed.
@@ -65,7 +66,8 @@ impl GrantId {
         GrantId(hex(&digest(&SHA256, first_refresh_token.as_bytes()).as_ref()[..16]))
     }
 
-    /// The number that identifies the grant when a proxy claims its refresh in the cluster. It is a hash of this id.
+    /// The number that identifies the grant when a proxy claims its refresh in the cluster. It is a hash of
+    /// this id.
     pub fn in_cluster(&self) -> u64 {
         let hash = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes()), b"cluster");
         u64::from_le_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default())
@@ -79,7 +81,8 @@ impl fmt::Display for GrantId {
 }
 
 impl Record {
-    /// Returns the `stored` record, or a new one with the first refresh token. It gets `owner` unless it has a current owner.
+    /// Returns the `stored` record, or a new one with the first refresh token. It gets `owner` unless it has
+    /// a current owner.
     pub fn of(stored: Option<Record>, first_refresh_token: &str, owner: &Owner) -> Record {
         let mut record = stored.unwrap_or_else(|| Record {
             format: FORMAT,
@@ -108,7 +111,8 @@ impl Record {
             self.tried_at = self.access.as_ref().map_or(written_at, |token| token.requested_at);
             let has_first_token = GrantId::of(&self.refresh_token) == *id;
             self.id = id.clone();
-            // Convert seconds to milliseconds, rounding up so that this record outranks earlier versions from the same second.
+            // Convert seconds to milliseconds, rounding up so that this record outranks earlier versions from
+            // the same second.
             self.version = if has_first_token { 0 } else { self.tried_at * 1_000 + 999 };
         }
     }

@@ -1,10 +1,11 @@
 //! Decides whether a rejected call justifies a new access token.
 //!
-//! A call may be rejected for another reason than an expired token, such as a missing scope, and Zoho issues only ten tokens in
-//! ten minutes. So refreshes that do not help have a budget.
+//! A call may be rejected for another reason than an expired token, such as a missing scope, and Zoho issues
+//! only ten tokens in ten minutes. So refreshes that do not help have a budget.
 //!
-//! The budget is a token bucket of refreshes. Weak evidence of expiry triggers a refresh only if the bucket is full. Two signs
-//! make the evidence stronger: the endpoint has accepted calls before, and several calls in a row were rejected.
+//! The budget is a token bucket of refreshes. Weak evidence of expiry triggers a refresh only if the bucket
+//! is full. Two signs make the evidence stronger: the endpoint has accepted calls before, and several calls
+//! in a row were rejected.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -37,12 +38,13 @@ impl Rejections {
         }
     }
 
-    /// Records a rejection of the current token, and returns whether to refresh it. `is_doubtful` means that the response may
-    /// be about the call rather than the token, as a 403 often is.
+    /// Records a rejection of the current token, and returns whether to refresh it. `is_doubtful` means that
+    /// the response may be about the call rather than the token, as a 403 often is.
     pub fn record_rejected(&mut self, endpoint: &str, is_doubtful: bool, now: BootInstant) -> bool {
         self.in_a_row = self.in_a_row.map(|count| count + 1);
         let is_streak = self.in_a_row.is_some_and(|count| count >= STREAK);
-        // A rejection by an endpoint that used to work suggests expiry. A doubtful one does so only as part of a streak.
+        // A rejection by an endpoint that used to work suggests expiry. A doubtful one does so only as part
+        // of a streak.
         let has_stopped_working = self.working_endpoints.contains(endpoint) && (is_streak || !is_doubtful);
 
         // The stronger the evidence, the more of the budget may already be spent.
@@ -62,7 +64,8 @@ impl Rejections {
         may_refresh
     }
 
-    /// Refills the budget, because the vendor has accepted a call that it had rejected with the previous token.
+    /// Refills the budget, because the vendor has accepted a call that it had rejected with the previous
+    /// token.
     pub fn record_refresh_helped(&mut self) {
         self.full_at = None;
     }

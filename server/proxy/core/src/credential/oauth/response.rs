@@ -1,7 +1,7 @@
 //! Parses the response of a vendor's OAuth token endpoint, even if it does not follow RFC 6749.
 //!
-//! Many vendors replace the refresh token on each use, so the response may hold the only copy of the new token. The parser
-//! therefore also searches responses that are truncated or have an unusual format.
+//! Many vendors replace the refresh token on each use, so the response may hold the only copy of the new
+//! token. The parser therefore also searches responses that are truncated or have an unusual format.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,8 +13,8 @@ use tollgate_net::secret::is_line;
 pub struct Fields(BTreeMap<String, String>);
 
 impl Fields {
-    /// Parses a response body. Nested objects are searched only in a successful response, because an error such as `{"errors":
-    /// {"refresh_token": "expired"}}` must not be mistaken for a new token.
+    /// Parses a response body. Nested objects are searched only in a successful response, because an error
+    /// such as `{"errors": {"refresh_token": "expired"}}` must not be mistaken for a new token.
     pub fn read(body: Vec<u8>, is_success: bool) -> Fields {
         let body = text::to_utf8(body);
         let text = String::from_utf8_lossy(&body);
@@ -35,8 +35,9 @@ impl Fields {
             Fields::of_broken_json(text)
         };
 
-        // Discard the tokens if the body may be an error despite its status. An error may quote the request's form
-        // (`refresh_token=[FILTERED]`), or name the token in a nested object (`{"errors": {"refresh_token": "expired"`).
+        // Discard the tokens if the body may be an error despite its status. An error may quote the request's
+        // form (`refresh_token=[FILTERED]`), or name the token in a nested object
+        // (`{"errors": {"refresh_token": "expired"`).
         let has_nested_object = text.matches('{').count() > 1;
         let may_be_error = fields.access_token().is_none() && (is_form || has_nested_object);
         if !is_success || may_be_error {
@@ -116,7 +117,8 @@ impl Fields {
 
     /// Finds the pairs `"name": "value"` whose closing quote has arrived.
     fn of_broken_json(text: &str) -> Fields {
-        // Split at quotes. A complete pair then appears as four pieces: the name, the colon, the value, and the text after it.
+        // Split at quotes. A complete pair then appears as four pieces: the name, the colon, the value, and
+        // the text after it.
         let pieces: Vec<_> = text.split('"').collect();
         Fields::from_pairs(pieces.windows(4).filter_map(|window| {
             let (name, separator, escaped_value) = (window[0], window[1], window[2]);

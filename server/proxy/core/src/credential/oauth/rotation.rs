@@ -1,11 +1,10 @@
 //! Exchanges an OAuth refresh token for an access token, and stores the refresh token that replaces it.
 //!
-//! A vendor may revoke a grant if a
-//! refresh token is used twice. So a proxy first locks the record, and then claims the refresh token in the cluster. The claim
-//! also stops proxies that do not share a store.
+//! A vendor may revoke a grant if a refresh token is used twice. So a proxy first locks the record, and then
+//! claims the refresh token in the cluster. The claim also stops proxies that do not share a store.
 //!
-//! The vault locks and saves the records: in the store if proxies share it, and otherwise in files. It also keeps a copy of
-//! each record in memory (`last_seen`).
+//! The vault locks and saves the records: in the store if proxies share it, and otherwise in files. It also
+//! keeps a copy of each record in memory (`last_seen`).
 //!
 //! A refresh token that is configured as *reusable* needs no claim, and no lock while the store is down.
 
@@ -24,11 +23,12 @@ use super::{
     vault::LockedGrant,
 };
 
-/// How long a refresh waits for the grant's lock. It then fails with a temporary error about the lock's holder.
+/// How long a refresh waits for the grant's lock. It then fails with a temporary error about the lock's
+/// holder.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a failed save to the store is retried during shutdown, once the token has been written to a fallback file. The
-/// retries are worthwhile because that file may be in a temporary directory.
+/// How often a failed save to the store is retried during shutdown, once the token has been written to a
+/// fallback file. The retries are worthwhile because that file may be in a temporary directory.
 const TRIES_AT_SHUTDOWN: u32 = 15;
 
 /// How long to wait before trying again while another proxy has claimed the refresh token.
@@ -42,11 +42,11 @@ enum LockedRefresh {
 }
 
 impl Grant {
-    /// Returns an access token to replace the token that expired or that the vendor has `rejected`. Uses a token that another
-    /// proxy has stored if possible, and otherwise asks the vendor.
+    /// Returns an access token to replace the token that expired or that the vendor has `rejected`. Uses a
+    /// token that another proxy has stored if possible, and otherwise asks the vendor.
     ///
-    /// `first_refresh_token` is the token with which the grant was set up. It identifies the grant across all rotations.
-    /// `trigger` says whether a request needs the token, or the proxy refreshes it by itself.
+    /// `first_refresh_token` is the token with which the grant was set up. It identifies the grant across all
+    /// rotations. `trigger` says whether a request needs the token, or the proxy refreshes it by itself.
     pub(super) async fn rotate(
         &self,
         first_refresh_token: &str,
@@ -59,7 +59,8 @@ impl Grant {
         let deadline = Instant::now() + claims::CLAIM_DURATION + TIMEOUT;
         let id = GrantId::of(first_refresh_token);
         loop {
-            // `None` if the store is down and the refresh can do without it. The lock is held while the vendor is asked.
+            // `None` if the store is down and the refresh can do without it. The lock is held while the
+            // vendor is asked.
             let mut locked = self.lock_unless_store_is_bypassed(&id).await.map_err(temporary_error)?;
             if context.tenants.has_removed(&self.owner) {
                 return Err(endpoint.lasting_error("the tenant was removed"));
@@ -75,8 +76,8 @@ impl Grant {
                 return Ok(RefreshOutcome::Token(token));
             }
 
-            // Stop if refreshes are suspended. Check this after locking, because locking can reveal that the store is a copy,
-            // whose refresh tokens may be outdated.
+            // Stop if refreshes are suspended. Check this after locking, because locking can reveal that the
+            // store is a copy, whose refresh tokens may be outdated.
             if context.suspension_reason(trigger).is_some() {
                 return Ok(RefreshOutcome::Suspended);
             }
@@ -110,7 +111,8 @@ impl Grant {
         let endpoint = &self.endpoint;
         let temporary_error = |problem: String| endpoint.temporary_error(&problem);
 
-        // Save the unchanged record as a test, to detect a full or read-only disk before the refresh token is used up.
+        // Save the unchanged record as a test, to detect a full or read-only disk before the refresh token is
+        // used up.
         locked.save(&record).await.map_err(temporary_error)?;
 
         let claim = self.claim_refresh_token(&record).await.map_err(temporary_error)?;
@@ -146,7 +148,8 @@ impl Grant {
         claim.map_err(|error| format!("the cluster must allow each refresh: {error}"))
     }
 
-    /// The record's access token, if it is valid, was requested with this grant's settings, and is not the `rejected` token.
+    /// The record's access token, if it is valid, was requested with this grant's settings, and is not the
+    /// `rejected` token.
     pub(super) fn stored_token(&self, record: &Record, rejected: Option<&str>) -> Option<AccessToken> {
         let token = record.access.as_ref()?;
         let is_usable = token.is_valid()
@@ -171,7 +174,8 @@ impl Grant {
         self.endpoint.config.is_reusable && self.context.vault.is_down()
     }
 
-    /// Refreshes while the store is down. A new refresh token is kept in memory and in a file until the store works again.
+    /// Refreshes while the store is down. A new refresh token is kept in memory and in a file until the store
+    /// works again.
     async fn refresh_without_store(&self, mut record: Record) -> Result<AccessToken, RefreshError> {
         let version_before = record.version;
         let began = clock::unix_seconds();
@@ -201,8 +205,8 @@ impl Grant {
         issued.access
     }
 
-    /// Saves the record. If it has a new refresh token, it is that token's only copy. A failed save is then retried, still under
-    /// the lock, and the record is also written to a fallback file.
+    /// Saves the record. If it has a new refresh token, it is that token's only copy. A failed save is then
+    /// retried, still under the lock, and the record is also written to a fallback file.
     async fn save_with_retries(
         &self,
         locked: &LockedGrant<'_>,

@@ -14,8 +14,8 @@ pub enum Trigger {
 
 /// The proxy's store, as far as grants need it. Errors are messages for the operator.
 ///
-/// Only a shared store keeps the records. With an unshared store, the proxy keeps them in files, and asks the store only for
-/// its [`suspension_reason`](Self::suspension_reason).
+/// Only a shared store keeps the records. With an unshared store, the proxy keeps them in files, and asks the
+/// store only for its [`suspension_reason`](Self::suspension_reason).
 pub trait GrantTable: Send + Sync {
     /// The store's id. When a record moves from a file into the store, this id is left in the file.
     fn id(&self) -> u64;
@@ -26,11 +26,12 @@ pub trait GrantTable: Send + Sync {
     /// Whether the last write failed to reach the store.
     fn is_down(&self) -> bool;
 
-    /// Why refreshes with this trigger are suspended until an operator acts, or `None` if they may run. A store suspends them
-    /// if it may be a copy, whose refresh tokens may have been used already.
+    /// Why refreshes with this trigger are suspended until an operator acts, or `None` if they may run. A
+    /// store suspends them if it may be a copy, whose refresh tokens may have been used already.
     fn suspension_reason(&self, trigger: Trigger) -> Option<&'static str>;
 
-    /// Reads the serialized records of all grants. If `only` is set, reads just the record of the grant with that id.
+    /// Reads the serialized records of all grants. If `only` is set, reads just the record of the grant with
+    /// that id.
     fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>>;
 
     /// Locks a grant, and returns its record, which is empty at first. The inner error says who has the lock.
@@ -44,8 +45,8 @@ pub type RowLock = Result<(Box<dyn LockedRow>, Bytes), String>;
 pub trait LockedRow: Send + Sync {
     /// Replaces the record. An empty record erases the grant, whatever the `version`.
     ///
-    /// `version` rises whenever the vendor replaces the refresh token, so that a late write cannot bring back an old token. A
-    /// version above the stored version is saved even if the lock was lost. An equal version needs the lock, and a lower version
-    /// is ignored.
+    /// `version` rises whenever the vendor replaces the refresh token, so that a late write cannot bring back
+    /// an old token. A version above the stored version is saved even if the lock was lost. An equal version
+    /// needs the lock, and a lower version is ignored.
     fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), String>>;
 }

@@ -1,4 +1,5 @@
-//! The result of a request to an OAuth token endpoint: an access token with its lifetime, or an error. Both are stored as JSON.
+//! The result of a request to an OAuth token endpoint: an access token with its lifetime, or an error. Both
+//! are stored as JSON.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub struct AccessToken {
     /// The lifetime in seconds of the refresh token that came with it, if the server states one.
     #[serde(default)]
     pub refresh_expires_in: Option<u64>,
-    /// Whether the token was loaded from storage rather than just issued. The vendor may have revoked such a token long ago.
+    /// Whether the token was loaded from storage rather than just issued. The vendor may have revoked such a
+    /// token long ago.
     #[serde(skip)]
     pub is_stored: bool,
 }
@@ -40,7 +42,8 @@ pub struct RefreshError {
     pub message: String,
     /// The server has rejected the request, so a retry is unlikely to help.
     pub is_lasting: bool,
-    /// The code of the exact cause. Empty if the token endpoint is not the cause, or if an earlier version has stored the error.
+    /// The code of the exact cause. Empty if the token endpoint is not the cause, or if an earlier version
+    /// has stored the error.
     #[serde(default)]
     pub(super) cause: String,
     #[serde(skip)]
@@ -59,8 +62,8 @@ impl RefreshError {
 }
 
 impl AccessToken {
-    /// Whether the refresh token should be used now, so that it does not expire from disuse. That is so once this access token is
-    /// as old as `idle_max`, or as half of the refresh token's lifetime.
+    /// Whether the refresh token should be used now, so that it does not expire from disuse. That is so once
+    /// this access token is as old as `idle_max`, or as half of the refresh token's lifetime.
     pub fn refresh_token_may_lapse(&self, idle_max: Duration) -> bool {
         let idle_max =
             idle_max.as_secs().min(self.refresh_expires_in.map_or(u64::MAX, |lifetime| lifetime.div_ceil(2)));
@@ -77,7 +80,8 @@ impl AccessToken {
         !self.ends_within(|lifetime| (lifetime / 10).min(MARGIN_SECONDS_MAX))
     }
 
-    /// Whether at most `margin(lifetime)` seconds of the token's lifetime remain. False if it has no stated lifetime.
+    /// Whether at most `margin(lifetime)` seconds of the token's lifetime remain. False if it has no stated
+    /// lifetime.
     fn ends_within(&self, margin: impl Fn(u64) -> u64) -> bool {
         let age = clock::unix_seconds().saturating_sub(self.requested_at);
         self.expires_in.is_some_and(|lifetime| age >= lifetime - margin(lifetime))

@@ -1,14 +1,17 @@
 //! Stores and locks the records of OAuth grants.
 //!
-//! If the proxies share a store (a PostgreSQL database), each record is a row there. Otherwise it is a file in the state
-//! directory. A refresh locks the record first, so that two proxies never use the same refresh token.
+//! If the proxies share a store (a PostgreSQL database), each record is a row there. Otherwise it is a file
+//! in the state directory. A refresh locks the record first, so that two proxies never use the same refresh
+//! token.
 //!
 //! A row can be out of date, so locking it also repairs it. The newer of these copies replaces an older row:
 //!
-//! 1. The grant's file, which dates from before the store was shared, or was written because the store had failed.
+//! 1. The grant's file, which dates from before the store was shared, or was written because the store had
+//!    failed.
 //! 2. The entry in `recently_saved`, which survives if a failover of the database loses a commit.
 //!
-//! The cache `last_seen` takes no part in this repair. Calls fall back on it, for example while the store is down.
+//! The cache `last_seen` takes no part in this repair. Calls fall back on it, for example while the store is
+//! down.
 
 use std::{
     collections::HashMap,
@@ -31,7 +34,8 @@ use crate::credential::Tenants;
 
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
-/// How long the proxy remembers a record that it has saved, in case a failover of the database loses that commit.
+/// How long the proxy remembers a record that it has saved, in case a failover of the database loses that
+/// commit.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
 /// Gives access to the grants' records, whether they are in files or in the shared store.
@@ -45,7 +49,8 @@ pub struct Vault {
     is_prepared: OnceLock<()>,
     /// Unparsable records are logged only once, because the proxy reads all records regularly.
     parse_warning: Once,
-    /// The records that this proxy has recently written to the store, so that it can write them again if the store loses them.
+    /// The records that this proxy has recently written to the store, so that it can write them again if the
+    /// store loses them.
     recently_saved: Mutex<HashMap<GrantId, (Instant, Record)>>,
     /// A copy of each record in memory, for use while the store is down.
     pub last_seen: LastSeen,
@@ -96,7 +101,8 @@ impl Vault {
         self.table.as_ref().is_some_and(|table| table.is_down())
     }
 
-    /// Checks once that refresh tokens can be stored. A proxy with a shared store works without the directory.
+    /// Checks once that refresh tokens can be stored. A proxy with a shared store works without the
+    /// directory.
     pub fn prepare(&self) -> Result<(), String> {
         if self.is_prepared.get().is_none() {
             let prepared = self.directory.prepare();
@@ -110,8 +116,8 @@ impl Vault {
         Ok(())
     }
 
-    /// Reads all records. With a shared store, first moves the files that `is_own` selects into the store, and afterwards writes
-    /// back the records that the store has lost.
+    /// Reads all records. With a shared store, first moves the files that `is_own` selects into the store,
+    /// and afterwards writes back the records that the store has lost.
     pub async fn repair_and_read_all(&self, is_own: impl Fn(&Record) -> bool) -> Result<Vec<Record>, String> {
         self.last_seen.retain(|record| !self.tenants.has_removed(&record.owner));
         let in_files = self.directory.records().await;
@@ -148,14 +154,16 @@ impl Vault {
         }
     }
 
-    /// Locks a grant's row only to bring it up to date, and returns its record. Fails if a refresh has the lock.
+    /// Locks a grant's row only to bring it up to date, and returns its record. Fails if a refresh has the
+    /// lock.
     async fn repair_row(&self, id: &GrantId) -> Result<Option<Record>, String> {
         let locked = self.lock(id, Duration::ZERO).await?;
         Ok(locked.record)
     }
 
-    /// Lists the grants whose record in the store is older than the record that this proxy saved. Also prunes `recently_saved`.
-    /// A missing record counts as version 0, which has the refresh token that the operator configured.
+    /// Lists the grants whose record in the store is older than the record that this proxy saved. Also prunes
+    /// `recently_saved`. A missing record counts as version 0, which has the refresh token that the operator
+    /// configured.
     fn lost_records(&self, stored: &HashMap<GrantId, Record>) -> Vec<GrantId> {
         let mut recently_saved = self.recently_saved.lock();
         recently_saved.retain(|_, (saved_at, record)| {
@@ -178,14 +186,15 @@ impl Vault {
         self.directory.record(id).await.err()
     }
 
-    /// Reads one record without its lock. A damaged record counts as missing, so that its tenant can still be listed and removed.
+    /// Reads one record without its lock. A damaged record counts as missing, so that its tenant can still be
+    /// listed and removed.
     pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, String> {
         let Some(table) = &self.table else { return Ok(self.directory.record(id).await.unwrap_or(None)) };
         Ok(table.records(Some(id.to_string())).await?.first().and_then(|bytes| self.parse_or_warn(bytes)))
     }
 
-    /// Writes a record to the grant's file because saving it to the store has failed. The next `lock` moves it into the store.
-    /// Returns whether the file was written.
+    /// Writes a record to the grant's file because saving it to the store has failed. The next `lock` moves
+    /// it into the store. Returns whether the file was written.
     pub async fn save_to_fallback_file(&self, record: &Record) -> bool {
         if self.table.is_some() {
             self.remember(record);
@@ -194,7 +203,8 @@ impl Vault {
         file.save(record).await.is_ok()
     }
 
-    /// Locks a grant, repairs its row if it has one, and reads its record. Waits at most `max_wait` for another refresh.
+    /// Locks a grant, repairs its row if it has one, and reads its record. Waits at most `max_wait` for
+    /// another refresh.
     pub async fn lock(&self, id: &GrantId, max_wait: Duration) -> Result<LockedGrant<'_>, String> {
         let deadline = Instant::now() + max_wait;
         loop {
@@ -229,8 +239,8 @@ impl Vault {
 
     /// Tries once to lock the grant's row.
     ///
-    /// If the grant's file or this proxy's memory has a newer record, writes that record to the row. Then replaces the file with
-    /// a marker that says that the grant has moved to the store.
+    /// If the grant's file or this proxy's memory has a newer record, writes that record to the row. Then
+    /// replaces the file with a marker that says that the grant has moved to the store.
     async fn try_lock_and_repair_row(
         &self,
         table: &dyn GrantTable,
@@ -261,8 +271,8 @@ impl Vault {
         Ok(locked)
     }
 
-    /// Chooses the record that must replace the row: the newer of the file's record and the recently saved record. `None` if
-    /// neither is newer than the row.
+    /// Chooses the record that must replace the row: the newer of the file's record and the recently saved
+    /// record. `None` if neither is newer than the row.
     fn record_newer_than_row(
         &self,
         table: &dyn GrantTable,
@@ -271,7 +281,8 @@ impl Vault {
         file_content: Content,
     ) -> Result<Option<Record>, LockError> {
         let in_file = match file_content {
-            // The grant lives in a different store, so starting it afresh here could reuse its first refresh token.
+            // The grant lives in a different store, so starting it afresh here could reuse its first refresh
+            // token.
             Content::Moved(store_id) if stored_version.is_none() && store_id != table.id() => {
                 return Err(LockError::Failed(self.moved_message(id)));
             }

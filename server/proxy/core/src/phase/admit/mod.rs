@@ -1,9 +1,11 @@
 //! The first phase of a call: checks the caller's token, selects the instance, and reads the body.
 //!
-//! The caller's Tollgate token must allow the call's instance, and is checked before the proxy reads a body or a tenant's files.
+//! The caller's Tollgate token must allow the call's instance, and is checked before the proxy reads a body
+//! or a tenant's files.
 //!
-//! LLM vendors have an instance for each family of models, and the model's name may be in the body. For them, the proxy checks
-//! that the token is valid, reads the body, and only then checks that the token allows the instance.
+//! LLM vendors have an instance for each family of models, and the model's name may be in the body. For them,
+//! the proxy checks that the token is valid, reads the body, and only then checks that the token allows the
+//! instance.
 //!
 //! Each step that can block runs in `Wait::unless_shutdown`, whose error is the first `?` of `.await??`.
 
@@ -27,8 +29,8 @@ use crate::{
     },
 };
 
-/// Admits a request. `is_dedicated` says that the caller came through the upstream's own port or host name. `background` is
-/// set for a stored call, for which no caller waits.
+/// Admits a request. `is_dedicated` says that the caller came through the upstream's own port or host name.
+/// `background` is set for a stored call, for which no caller waits.
 pub async fn admit(
     instances: Arc<Instances>,
     is_dedicated: bool,
@@ -62,7 +64,8 @@ pub async fn admit(
     Ok(AdmittedRequest { parts, head, route, instance, upload, definition, wait })
 }
 
-/// Admits a call whose LLM model selects the instance. The template's routes say where the request names that model.
+/// Admits a call whose LLM model selects the instance. The template's routes say where the request names that
+/// model.
 async fn admit_by_model(
     instances: &Instances,
     mut parts: Parts,
@@ -97,14 +100,16 @@ async fn admit_by_model(
     Ok(AdmittedRequest { parts, head, route, instance, upload, definition, wait })
 }
 
-/// Checks that the Tollgate token `secret` allows the action, and returns the caller's identity, if it has one.
+/// Checks that the Tollgate token `secret` allows the action, and returns the caller's identity, if it has
+/// one.
 async fn authorise(
     upstream: &Upstream,
     action: Action<'_>,
     secret: Option<String>,
     wait: &Wait,
 ) -> Result<Option<Bearer>, Refusal> {
-    // A stored call was authorised when it was accepted. Without a token, it has nothing that can have been revoked since.
+    // A stored call was authorised when it was accepted. Without a token, it has nothing that can have been
+    // revoked since.
     if secret.is_none() && !wait.has_caller() {
         return Ok(None);
     }
@@ -123,7 +128,8 @@ async fn load_definition(
     read_in_time.unwrap_or_else(|| Err(live.unavailable()))
 }
 
-/// Reads the request body. If it is an LLM prompt that was buffered on disk, also measures it for the estimate of LLM tokens.
+/// Reads the request body. If it is an LLM prompt that was buffered on disk, also measures it for the
+/// estimate of LLM tokens.
 async fn read_body(
     upstream: &Upstream,
     head: &Head,

@@ -16,8 +16,8 @@ const DECODED_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the model family (a group of models that share limits) on whose limits the call counts.
 ///
-/// `request_format` comes from the route's `model` or `usage` setting. A route with neither setting does not run a model, so it
-/// gets `NO_FAMILY`. For example, starting a fine-tuning job only mentions a model.
+/// `request_format` comes from the route's `model` or `usage` setting. A route with neither setting does not
+/// run a model, so it gets `NO_FAMILY`. For example, starting a fine-tuning job only mentions a model.
 pub async fn family(
     upstream: &Upstream,
     definition: &Definition,
@@ -52,8 +52,8 @@ async fn model_in_body(
     Ok(reader.finish().model)
 }
 
-/// Passes the decoded body to `consume`. Decoding stops at corrupt data, which is for the vendor to reject, and once
-/// a compressed body has expanded beyond `DECODED_BYTES_MAX`.
+/// Passes the decoded body to `consume`. Decoding stops at corrupt data, which is for the vendor to reject,
+/// and once a compressed body has expanded beyond `DECODED_BYTES_MAX`.
 async fn decode(upload: &Upload, coding: Coding, mut consume: impl FnMut(&[u8])) -> Result<(), Refusal> {
     let mut decoder = coding.decoder();
     let mut decoded_bytes = 0;

@@ -1,10 +1,11 @@
 //! Works out what a call has really cost, once the meter has stopped reading its response.
 //!
-//! For example, an LLM call reserves 4,000 output tokens, and its response states 250. The settlement then has 250, so that the
-//! permit's release refunds the rest. The proxy also learns from that number how much similar calls should reserve.
+//! For example, an LLM call reserves 4,000 output tokens, and its response states 250. The settlement then
+//! has 250, so that the permit's release refunds the rest. The proxy also learns from that number how much
+//! similar calls should reserve.
 //!
-//! A *background* call gets its response at once, while the vendor works on. A later call fetches the result, and settles the
-//! background call's permit.
+//! A *background* call gets its response at once, while the vendor works on. A later call fetches the result,
+//! and settles the background call's permit.
 
 use std::mem;
 
@@ -15,22 +16,26 @@ use super::{Meter, Settlement, has_figures_in_body, with_amounts};
 use crate::state::cost::LlmCall;
 
 impl Meter {
-    /// Ends the reading, and learns from the result for later calls. `is_complete` says that the whole body was read.
+    /// Ends the reading, and learns from the result for later calls. `is_complete` says that the whole body
+    /// was read.
     pub fn settle(mut self: Box<Meter>, is_complete: bool) -> Settlement {
         let cost = self.charged_cost(is_complete);
         self.learn_query_cost(cost);
         let answer = self.take_answer(cost);
         let mut settlement = Settlement { answer, amounts: Vec::new(), background: None };
 
-        // The rest concerns only routes that count LLM tokens. The tally has the counts that the meter found in the body.
+        // The rest concerns only routes that count LLM tokens. The tally has the counts that the meter found
+        // in the body.
         let Some(usage_form) = &self.params.usage else { return settlement };
         let tally = &self.found.tally;
         let llm = self.params.llm.as_deref();
 
-        // Ignore an input of 0 unless this is an ordinary LLM call, because a background job reports 0 tokens until it is done.
+        // Ignore an input of 0 unless this is an ordinary LLM call, because a background job reports 0 tokens
+        // until it is done.
         let is_foreground = llm.is_some_and(|llm_call| !llm_call.prompt.is_background);
         let mut tokens = tally.tokens(usage_form).filter(|tokens| tokens.input > 0 || is_foreground);
-        // If the response states no tokens, estimate them from its text. Failing that, it is free if the route has `usage_optional`.
+        // If the response states no tokens, estimate them from its text. Failing that, it is free if the
+        // route has `usage_optional`.
         if tokens.is_none() {
             if is_foreground
                 && let Some(llm_call) = llm
@@ -56,7 +61,8 @@ impl Meter {
             (Some(llm_call), None) if llm_call.prompt.is_background => {
                 settlement.background = tally.id.clone().map(|id| (id, llm_call.clone()));
             }
-            // This call sent no prompt but its response states tokens, so it may have fetched the result of a background job.
+            // This call sent no prompt but its response states tokens, so it may have fetched the result of a
+            // background job.
             (None, Some(tokens)) => self.settle_background_call(tokens),
             // The real amounts are unknown, so the reservation stays debited.
             (_, None) => {}
@@ -64,7 +70,8 @@ impl Meter {
         settlement
     }
 
-    /// The amounts of a response that states no tokens. `text_tokens` is the output as estimated from the response's text.
+    /// The amounts of a response that states no tokens. `text_tokens` is the output as estimated from the
+    /// response's text.
     fn estimate_amounts(
         &self,
         llm_call: &LlmCall,
@@ -131,8 +138,8 @@ impl Meter {
         if let Some(upfront_cost) = self.found.upfront_cost.or(cost) {
             self.instance.queries.learn(shape, upfront_cost);
         } else if !self.is_call_rejected() && self.answer.status() < 300 {
-            // The query succeeded without stating a cost. Record the route's default, because queries of unknown cost run only
-            // one at a time.
+            // The query succeeded without stating a cost. Record the route's default, because queries of
+            // unknown cost run only one at a time.
             let cost_of_one_item = self.params.route.cost_of(1);
             self.instance.queries.learn(shape, cost_of_one_item);
         }

@@ -1,4 +1,5 @@
-//! Tracks the vendor's health during a streamed response. A 2xx status counts as a success only once the body has ended.
+//! Tracks the vendor's health during a streamed response. A 2xx status counts as a success only once the body
+//! has ended.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,11 +15,12 @@ use crate::{
     },
 };
 
-/// If a caller disconnects in the middle of a streamed response, that counts as a vendor failure only if the vendor had been
-/// silent for this long. Callers often close a healthy stream on purpose.
+/// If a caller disconnects in the middle of a streamed response, that counts as a vendor failure only if the
+/// vendor had been silent for this long. Callers often close a healthy stream on purpose.
 const STALLS_AFTER: Duration = Duration::from_secs(10);
 
-/// Marks a streamed response whose success or failure is not known yet. A [`StreamHealth`] records it when the body ends.
+/// Marks a streamed response whose success or failure is not known yet. A [`StreamHealth`] records it when
+/// the body ends.
 #[derive(Clone, Copy)]
 pub struct Streamed;
 
@@ -56,8 +58,8 @@ impl StreamHealth {
         self.upstream.counts.count_failure(Source::Vendor, Failure::BrokeOff);
     }
 
-    /// Records that the caller has disconnected. That counts as a vendor failure after a long silence, and otherwise as a
-    /// success.
+    /// Records that the caller has disconnected. That counts as a vendor failure after a long silence, and
+    /// otherwise as a success.
     pub fn caller_left(&self) {
         let silence = self.silent_since.elapsed();
         if silence < self.silence_allowed {

@@ -1,5 +1,5 @@
-//! Rewrites links in streaming JSON: pagination links, and links in the fields that the preset names. All other bytes are
-//! unchanged.
+//! Rewrites links in streaming JSON: pagination links, and links in the fields that the preset names. All
+//! other bytes are unchanged.
 
 use std::io;
 
@@ -9,8 +9,9 @@ use tokio::task::yield_now;
 use super::links::Links;
 use crate::parts::gzip::{Coding, Decoder, Encoder};
 
-/// The names of JSON fields that hold a pagination link, either directly or in a nested field from [`LINK_FIELDS`]. A name is
-/// compared in lower case, without `_`, and only after its last dot, so `@odata.nextLink` matches `nextlink`.
+/// The names of JSON fields that hold a pagination link, either directly or in a nested field from
+/// [`LINK_FIELDS`]. A name is compared in lower case, without `_`, and only after its last dot, so
+/// `@odata.nextLink` matches `nextlink`.
 const PAGE_FIELDS: &str = "next prev previous first last nextpage previouspage prevpage nextlink deltalink nexturl \
     nextpageurl nextpageuri nextrecordsurl afterurl beforeurl";
 
@@ -81,7 +82,8 @@ impl Rewriter {
     }
 }
 
-/// A minimal JSON tokenizer that copies its input to its output, and replaces the strings that are links to the vendor.
+/// A minimal JSON tokenizer that copies its input to its output, and replaces the strings that are links to
+/// the vendor.
 struct LinkScanner {
     links: Links,
     position: Position,
@@ -91,8 +93,8 @@ struct LinkScanner {
     is_withheld: bool,
     /// Whether the JSON field whose value comes next is expected to hold a link, and of which kind.
     field: Field,
-    /// Records which of the open JSON objects and arrays are the value of a pagination field, such as `next`. Each nesting level
-    /// has one bit, and the lowest bit belongs to the innermost level.
+    /// Records which of the open JSON objects and arrays are the value of a pagination field, such as `next`.
+    /// Each nesting level has one bit, and the lowest bit belongs to the innermost level.
     pagination_stack: u128,
     has_changed: bool,
 }
@@ -109,7 +111,8 @@ enum Position {
 enum Field {
     /// A pagination field, such as `next`.
     Page,
-    /// A generic field, such as `url`. It is rewritten only directly inside a pagination field: `"next": {"url": …}`.
+    /// A generic field, such as `url`. It is rewritten only directly inside a pagination field:
+    /// `"next": {"url": …}`.
     Link,
     /// A field that the preset lists as holding a link.
     Named,
@@ -214,7 +217,8 @@ impl LinkScanner {
         out.extend(rewritten.as_ref().unwrap_or(&self.string));
     }
 
-    /// Adds `part` to the current string. If the string gets too long, stops buffering it and outputs the withheld bytes.
+    /// Adds `part` to the current string. If the string gets too long, stops buffering it and outputs the
+    /// withheld bytes.
     fn append(&mut self, part: &[u8], out: &mut Vec<u8>) {
         // A buffered string has at least its opening quote.
         let is_buffering = !self.string.is_empty();

@@ -1,5 +1,5 @@
-//! Rewrites links to the vendor into links to the proxy. Otherwise a caller that follows a pagination link would bypass the
-//! proxy, and call the vendor without a permit.
+//! Rewrites links to the vendor into links to the proxy. Otherwise a caller that follows a pagination link
+//! would bypass the proxy, and call the vendor without a permit.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -16,7 +16,8 @@ pub struct Links {
     origin: Origin,
     /// The URL at the proxy that stands for `origin`.
     base_url: String,
-    /// The vendor's preset. It lists the response fields, besides pagination links, that hold URLs which SDKs follow.
+    /// The vendor's preset. It lists the response fields, besides pagination links, that hold URLs which SDKs
+    /// follow.
     preset: Option<Arc<Preset>>,
 }
 
@@ -25,7 +26,8 @@ impl Links {
         Links { origin: origin.clone(), base_url: base_url.to_owned(), preset }
     }
 
-    /// Whether the preset says that a field with this name holds a link. A pattern such as `*_url` matches by its ending.
+    /// Whether the preset says that a field with this name holds a link. A pattern such as `*_url` matches by
+    /// its ending.
     pub fn is_named(&self, field: &[u8]) -> bool {
         let matches = |name: &String| match name.strip_prefix('*') {
             Some(ending) => field.ends_with(ending.as_bytes()),
@@ -60,7 +62,8 @@ impl Links {
         self.origin.authority().host()
     }
 
-    /// Rewrites an absolute URL to point to the proxy. Returns `None` if it does not point to the vendor's origin.
+    /// Rewrites an absolute URL to point to the proxy. Returns `None` if it does not point to the vendor's
+    /// origin.
     pub fn absolute(&self, link: &str) -> Option<String> {
         let host_start = link.find("://")? + "://".len();
         let origin_end =
@@ -79,13 +82,14 @@ impl Links {
         if rewritten == link { None } else { Some(rewritten) }
     }
 
-    /// Rewrites the vendor's path and query `target` into a link below `base`. A target outside the origin's path cannot be
-    /// reached through the proxy, so its link points to the vendor.
+    /// Rewrites the vendor's path and query `target` into a link below `base`. A target outside the origin's
+    /// path cannot be reached through the proxy, so its link points to the vendor.
     fn rebase(&self, base: &str, target: &str) -> String {
         // `/V2/x` is below the path `/V2`, but `/V20/x` is not.
         let is_below = |rest: &&str| rest.is_empty() || rest.starts_with(['/', '?', '#']);
         match target.strip_prefix(self.origin.path()).filter(is_below) {
-            // `base` is empty for a link without a host if `base_url` has no path. Such a link must still begin with a slash.
+            // `base` is empty for a link without a host if `base_url` has no path. Such a link must still
+            // begin with a slash.
             Some(rest) if base.is_empty() && !rest.starts_with('/') => format!("/{rest}"),
             Some(rest) => format!("{base}{rest}"),
             None => format!("{}://{}{target}", self.origin.scheme(), self.origin.authority()),

@@ -31,18 +31,21 @@ use crate::{
 
 /// Builds the caller's response, with its links pointing to the proxy.
 ///
-/// If the body is still arriving and the ticket or the meter is still needed, they move into the streaming task, which releases the permit at the end.
+/// If the body is still arriving and the ticket or the meter is still needed, they move into the streaming
+/// task, which releases the permit at the end.
 pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
     let Exchange { response, ticket, shared_result } = exchange;
-    // Several calls can share one permit that the proxy fetched in advance. Only the first of them reports its success to the
-    // cluster, so the other calls have nothing left to release or report. `claim_report` marks the permit as reported.
+    // Several calls can share one permit that the proxy fetched in advance. Only the first of them reports
+    // its success to the cluster, so the other calls have nothing left to release or report. `claim_report`
+    // marks the permit as reported.
     let ticket = ticket.filter(|ticket| ticket.claim_report());
     let unreleased =
         ticket.map(|ticket| Unreleased { ticket, observation: response.observe(), shared_result });
     let (mut head, mut body) = response.into_parts();
     adapt_head(call, &mut head);
 
-    // The body's compression. `None` for a failed or partial response, or a compression that the proxy cannot read.
+    // The body's compression. `None` for a failed or partial response, or a compression that the proxy cannot
+    // read.
     let coding = if is_full_success(head.status) { Coding::of(&head.headers) } else { None };
     let mut stream_ticket = None;
     let mut meter = None;
@@ -97,8 +100,8 @@ impl Unreleased {
             .settle(Outcome::Ok, settlement, |release| with_shared_result(release, self.shared_result));
     }
 
-    /// Returns the ticket if the call holds a slot or is metered. Otherwise releases the permit before the body has arrived, so
-    /// that window limits may stop counting the call sooner.
+    /// Returns the ticket if the call holds a slot or is metered. Otherwise releases the permit before the
+    /// body has arrived, so that window limits may stop counting the call sooner.
     fn release_or_keep_for_stream(self, meter: Option<&mut Meter>) -> Option<Box<Ticket>> {
         if !self.ticket.holds_slots() && meter.is_none() {
             self.release_unmetered();
@@ -127,7 +130,8 @@ fn adapt_head(call: &Call, head: &mut Parts) {
     }
 
     if is_event_stream(&head.headers) {
-        // Disable buffering in any nginx in front of the proxy, which would otherwise delay the server-sent events.
+        // Disable buffering in any nginx in front of the proxy, which would otherwise delay the server-sent
+        // events.
         head.headers.insert("x-accel-buffering", header::HeaderValue::from_static("no"));
     }
 }
@@ -136,7 +140,8 @@ fn is_full_success(status: StatusCode) -> bool {
     status.is_success() && status != StatusCode::PARTIAL_CONTENT
 }
 
-/// Creates the meter for a success, or for a 404 that will be cached. Other errors have released their permit already.
+/// Creates the meter for a success, or for a 404 that will be cached. Other errors have released their permit
+/// already.
 fn create_meter(call: &Call, head: &Parts, body: &Buffered, coding: Option<Coding>) -> Option<Box<Meter>> {
     if !is_full_success(head.status) && head.status != StatusCode::NOT_FOUND {
         return None;
@@ -158,7 +163,8 @@ fn may_have_links(call: &Call, head: &Parts) -> bool {
         && (is_json(&head.headers) || call.params.has_xml_links(&head.headers))
 }
 
-/// If a successful response is still arriving from the vendor, marks it as [`Streamed`] and starts to track how it ends.
+/// If a successful response is still arriving from the vendor, marks it as [`Streamed`] and starts to track
+/// how it ends.
 fn track_stream_health(call: &Call, head: &mut Parts, body: &Buffered) -> Option<StreamHealth> {
     let is_streamed =
         call.summary.source == Source::Vendor && head.status.is_success() && body.whole().is_none();
@@ -180,7 +186,8 @@ fn links(call: &Call) -> Links {
     Links::new(&call.instance.origin, &call.head.base_url, call.params.preset.clone())
 }
 
-/// Attaches the serialized response to the release, so that the cluster can serve it to identical calls for the given time.
+/// Attaches the serialized response to the release, so that the cluster can serve it to identical calls for
+/// the given time.
 fn with_shared_result(release: Release, shared_result: Option<ResultToShare>) -> Release {
     match shared_result {
         Some(result) => release.result(result.bytes).keep_result_for(result.lifetime),

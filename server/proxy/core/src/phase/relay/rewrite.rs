@@ -1,5 +1,5 @@
-//! Decides whether to rewrite the links in a response body. An unchanged body is forwarded byte for byte. A rewritten body loses
-//! the headers that describe the original bytes.
+//! Decides whether to rewrite the links in a response body. An unchanged body is forwarded byte for byte. A
+//! rewritten body loses the headers that describe the original bytes.
 
 use http::{HeaderMap, header, response::Parts};
 use memchr::memmem;
@@ -29,12 +29,14 @@ const BYTE_DEPENDENT_HEADERS: [&str; 8] = [
     "x-goog-hash",
 ];
 
-/// Attached to a response whose body has already been searched for links to the vendor. True if the body has links to rewrite.
+/// Attached to a response whose body has already been searched for links to the vendor. True if the body has
+/// links to rewrite.
 #[derive(Clone, Copy)]
 pub struct HasLinks(pub bool);
 
-/// Points the links in a JSON or XML body to the proxy. Returns a rewriter if that has to happen while the body streams.
-/// `None` means that nothing is left to do: the body stays as it is, or has been rewritten in place.
+/// Points the links in a JSON or XML body to the proxy. Returns a rewriter if that has to happen while the
+/// body streams. `None` means that nothing is left to do: the body stays as it is, or has been rewritten in
+/// place.
 pub async fn rewrite_body(
     call: &Call,
     head: &mut Parts,
@@ -68,8 +70,8 @@ pub async fn rewrite_body(
     let may_change = match (body.whole(), earlier_search) {
         (Some(data), _) => Box::pin(Rewriter::finds_link(links(call), coding, data)).await,
         (None, Some(HasLinks(has_links))) => has_links,
-        // The body is still streaming, so it cannot be searched for links yet. But the headers go out now, and a rewrite changes
-        // them. Assume that the body has links, unless it is a resumable file download.
+        // The body is still streaming, so it cannot be searched for links yet. But the headers go out now,
+        // and a rewrite changes them. Assume that the body has links, unless it is a resumable file download.
         (None, None) => !lists(headers, header::ACCEPT_RANGES, "bytes"),
     };
     if !may_change {
@@ -79,7 +81,8 @@ pub async fn rewrite_body(
     Some(Rewriter::new(links(call), coding))
 }
 
-/// Rewrites a decoded body, and encodes it again. `None` if the body must stay unchanged, usually because it has no links.
+/// Rewrites a decoded body, and encodes it again. `None` if the body must stay unchanged, usually because it
+/// has no links.
 fn rewrite_and_encode(call: &Call, headers: &HeaderMap, plain: &[u8], coding: Coding) -> Option<Vec<u8>> {
     let rewritten = if is_json(headers) {
         // Most bodies do not mention the vendor's host, and need no scan.
@@ -94,8 +97,8 @@ fn rewrite_and_encode(call: &Call, headers: &HeaderMap, plain: &[u8], coding: Co
     Some(encoded)
 }
 
-/// Removes the headers that a rewrite invalidates. A weak ETag stays, because it does not promise identical bytes and conditional
-/// requests need it.
+/// Removes the headers that a rewrite invalidates. A weak ETag stays, because it does not promise identical
+/// bytes and conditional requests need it.
 fn mark_changed(headers: &mut HeaderMap) {
     for name in BYTE_DEPENDENT_HEADERS {
         headers.remove(name);

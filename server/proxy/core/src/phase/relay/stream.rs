@@ -1,5 +1,5 @@
-//! Streams a response that is large or still arriving. A separate task forwards it, so that a caller that stops reading cannot
-//! hold a slot or memory indefinitely.
+//! Streams a response that is large or still arriving. A separate task forwards it, so that a caller that
+//! stops reading cannot hold a slot or memory indefinitely.
 
 use std::{future::pending, time::Duration};
 
@@ -43,7 +43,8 @@ pub struct Stream {
     pub body: Buffered,
     /// The call's permit, if it must be held until the body ends.
     pub ticket: Option<Box<Ticket>>,
-    /// Reads the call's real cost from the body, and *findings* to report to the cluster, such as a refusal inside the body.
+    /// Reads the call's real cost from the body, and *findings* to report to the cluster, such as a refusal
+    /// inside the body.
     pub meter: Option<Box<Meter>>,
     /// Points the links in the body to the proxy.
     pub rewriter: Option<Rewriter>,
@@ -52,7 +53,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Spawns the task that forwards the body and then releases the permit. Returns the body for the caller to read.
+    /// Spawns the task that forwards the body and then releases the permit. Returns the body for the caller
+    /// to read.
     pub fn start(mut self) -> Body {
         let (frames, received) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -120,8 +122,8 @@ impl Stream {
         }
     }
 
-    /// Waits for the vendor's next frame, or `None` at the end of the body. Fails if the permit is lost, the caller disconnects,
-    /// or the body breaks off.
+    /// Waits for the vendor's next frame, or `None` at the end of the body. Fails if the permit is lost, the
+    /// caller disconnects, or the body breaks off.
     async fn next_frame(&mut self, frames: &FrameSender) -> Result<Option<Frame<Bytes>>, Aborted> {
         let Stream { body, ticket, health, .. } = self;
         let permit_lost = async {

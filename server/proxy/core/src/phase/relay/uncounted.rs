@@ -1,5 +1,5 @@
-//! Warns about a likely configuration mistake: a limit counts a dimension, such as LLM `tokens`, but no route says how much of it
-//! a call uses. Such calls are never limited by it.
+//! Warns about a likely configuration mistake: a limit counts a dimension, such as LLM `tokens`, but no route
+//! says how much of it a call uses. Such calls are never limited by it.
 
 use tracing::warn;
 
@@ -8,8 +8,8 @@ use crate::{call::Call, state::definition::counts};
 /// The warning is logged for this many endpoints of an upstream.
 const ENDPOINTS_MAX: usize = 16;
 
-/// Logs a warning for the first served call to each endpoint that counted nothing on such a limit. Calls that only read are
-/// left out, because most of them cost nothing.
+/// Logs a warning for the first served call to each endpoint that counted nothing on such a limit. Calls that
+/// only read are left out, because most of them cost nothing.
 pub fn warn_once(call: &Call) {
     let params = &call.params;
     let is_counted = !params.amounts.is_empty() || params.batch.is_some();

@@ -20,7 +20,8 @@ pub struct Exchange {
     pub shared_result: Option<ResultToShare>,
 }
 
-/// A response that the cluster gives to identical calls in other proxies, which then need not call the vendor.
+/// A response that the cluster gives to identical calls in other proxies, which then need not call the
+/// vendor.
 pub struct ResultToShare {
     /// The serialized response. Empty if those calls must go to the vendor themselves.
     pub bytes: Vec<u8>,

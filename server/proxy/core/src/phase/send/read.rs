@@ -1,8 +1,8 @@
 //! Decides how much of a response to buffer before forwarding it, and whether the attempt has failed.
 //!
-//! A `Judgement` is the proxy's classification of a response. Its `verdict` says whether the vendor performed the call and why it
-//! failed, and its `report` is what the response says about limits. An `Answer` is the response as it is sent to the cluster.
-//! A `Meter` extracts costs and errors from a response.
+//! A `Judgement` is the proxy's classification of a response. Its `verdict` says whether the vendor performed
+//! the call and why it failed, and its `report` is what the response says about limits. An `Answer` is the
+//! response as it is sent to the cluster. A `Meter` extracts costs and errors from a response.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -30,26 +30,29 @@ use crate::{
     phase::meter::{ErrorSearch, Meter},
 };
 
-/// The size and time limits for buffering a response that is cached, is shared with other calls, or may list rejected records.
+/// The size and time limits for buffering a response that is cached, is shared with other calls, or may list
+/// rejected records.
 const SHARED: BufferLimit = BufferLimit { bytes: 8 << 20, time: Duration::from_secs(5) };
 
-/// The size and time limits for buffering an error response, whose body may say that a rate limit was exceeded.
+/// The size and time limits for buffering an error response, whose body may say that a rate limit was
+/// exceeded.
 const ERROR: BufferLimit = BufferLimit { bytes: 64 << 10, time: Duration::from_secs(2) };
 
 /// The size and time limits for buffering a JSON response that has a `Content-Length`.
 ///
-/// Buffering does not delay the caller, who needs the whole document anyway. It lets the proxy forward a response unchanged if it
-/// contains no links to rewrite.
+/// Buffering does not delay the caller, who needs the whole document anyway. It lets the proxy forward a
+/// response unchanged if it contains no links to rewrite.
 const DOCUMENT: BufferLimit = SHARED;
 
-/// The size and time limits for buffering a JSON response of unknown length that is compressed or has an ETag.
+/// The size and time limits for buffering a JSON response of unknown length that is compressed or has an
+/// ETag.
 ///
-/// Rewriting links while streaming would re-encode the body and drop a strong ETag. If the buffered body has no links, the proxy
-/// can forward it unchanged.
+/// Rewriting links while streaming would re-encode the body and drop a strong ETag. If the buffered body has
+/// no links, the proxy can forward it unchanged.
 const COMPRESSED_OR_TAGGED: BufferLimit = BufferLimit { bytes: 8 << 20, time: Duration::from_secs(1) };
 
-/// The size and time limits for buffering other JSON responses and small responses. A buffered response needs no task to stream
-/// it.
+/// The size and time limits for buffering other JSON responses and small responses. A buffered response needs
+/// no task to stream it.
 const QUICK: BufferLimit = BufferLimit { bytes: 1 << 20, time: Duration::from_millis(50) };
 
 const UNBUFFERED: BufferLimit = BufferLimit { bytes: 0, time: Duration::ZERO };
@@ -60,7 +63,8 @@ struct BufferLimit {
     time: Duration,
 }
 
-/// Buffers the start of a response, or all of it. This is no `async fn`, so that the future does not borrow the call.
+/// Buffers the start of a response, or all of it. This is no `async fn`, so that the future does not borrow
+/// the call.
 pub fn buffer_response(
     call: &Call,
     response: Response<MaskedBody<Incoming>>,
@@ -117,8 +121,8 @@ fn buffer_limit(call: &Call, status: StatusCode, headers: &HeaderMap, length: Op
     }
 }
 
-/// Classifies a response. If the attempt has failed, also returns the `Answer` to report to the cluster. `None` means that the
-/// response is relayed normally, which also releases its permit.
+/// Classifies a response. If the attempt has failed, also returns the `Answer` to report to the cluster.
+/// `None` means that the response is relayed normally, which also releases its permit.
 pub fn judge(
     call: &Call,
     response: &Response<Buffered>,
@@ -146,7 +150,8 @@ pub fn judge(
 /// The decompressed body, if it is fully buffered and small enough to inspect.
 fn decode_body<'r>(call: &Call, response: &'r Response<Buffered>) -> Option<Cow<'r, [u8]>> {
     let status = response.status();
-    // Inspect only a small body after an ordinary successful read. Other responses may list errors in a large body.
+    // Inspect only a small body after an ordinary successful read. Other responses may list errors in a large
+    // body.
     let limit = if call.only_reads() && status.is_success() && call.params.route.errors.is_none() {
         BODY_BYTES_MAX
     } else {
@@ -179,8 +184,8 @@ fn answer_with_cost(
     }
 }
 
-/// The proxy's verdict, if the cluster would not reach it alone. The cluster does not know the error rules of the proxy's
-/// routes, and does not slow calls down for an error that is only guessed from a 2xx response.
+/// The proxy's verdict, if the cluster would not reach it alone. The cluster does not know the error rules of
+/// the proxy's routes, and does not slow calls down for an error that is only guessed from a 2xx response.
 fn verdict_for_cluster(status: StatusCode, judgement: &Judgement) -> Option<Verdict> {
     let is_known_error = judgement.report.is_refusal_or_known_error();
     let is_retryable = judgement.verdict.retry() != Retry::No;
@@ -196,7 +201,8 @@ fn verdict_for_cluster(status: StatusCode, judgement: &Judgement) -> Option<Verd
     Some(judgement.verdict)
 }
 
-/// Whether the attempt counts as failed. A 2xx response with an error in its body may not, if the vendor did part of the work.
+/// Whether the attempt counts as failed. A 2xx response with an error in its body may not, if the vendor did
+/// part of the work.
 fn has_failed(call: &Call, status: StatusCode, judgement: &Judgement, body: Option<&[u8]>) -> bool {
     if judgement.verdict.cause == Cause::None {
         return false;
@@ -209,19 +215,21 @@ fn has_failed(call: &Call, status: StatusCode, judgement: &Judgement, body: Opti
     if judgement.records.is_some() {
         return judgement.verdict == Verdict::REFUSED;
     }
-    // A body that is large, is still arriving, or may have LLM output is relayed normally. The meter then reads its errors.
+    // A body that is large, is still arriving, or may have LLM output is relayed normally. The meter then
+    // reads its errors.
     body.is_some_and(|body| !may_have_model_output(call, judgement, body))
 }
 
-/// The headers to report to the cluster. Omits a `Retry-After` that this call waits for alone (`backs_off_alone`),
-/// because the cluster would otherwise pause other calls too.
+/// The headers to report to the cluster. Omits a `Retry-After` that this call waits for alone
+/// (`backs_off_alone`), because the cluster would otherwise pause other calls too.
 fn reported_headers<'h>(
     backs_off_alone: bool,
     judgement: &Judgement,
     headers: &'h HeaderMap,
 ) -> Cow<'h, HeaderMap> {
     let report = &judgement.report;
-    // The wait concerns other calls too if the vendor says which limit is exhausted, or which calls it refuses.
+    // The wait concerns other calls too if the vendor says which limit is exhausted, or which calls it
+    // refuses.
     let names_other_calls = !report.exhausted.is_empty() || report.scope.is_some();
     let mut headers = Cow::Borrowed(headers);
     if backs_off_alone && report.limited && report.retry_after.is_some() && !names_other_calls {

@@ -1,7 +1,7 @@
 //! Makes one attempt: gets a connection, sends the request, and reads the start of the response.
 //!
-//! [`warm_up`] runs before the call has a permit, and [`send`] afterwards. The [`Ticket`] holds that permit, and collects the
-//! details that are needed to release it.
+//! [`warm_up`] runs before the call has a permit, and [`send`] afterwards. The [`Ticket`] holds that permit,
+//! and collects the details that are needed to release it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,8 +36,8 @@ pub trait Journal: Send {
     /// Runs when the vendor has certainly not performed the attempt, before the call waits for the next one.
     fn not_performed(&mut self) -> BoxFuture<'_, Result<(), Refusal>>;
 
-    /// Whether a `Retry-After` should now delay only this call. Other calls then continue, which shows whether the vendor refuses
-    /// them too.
+    /// Whether a `Retry-After` should now delay only this call. Other calls then continue, which shows
+    /// whether the vendor refuses them too.
     fn backs_off_alone(&self) -> bool;
 }
 
@@ -47,22 +47,25 @@ pub enum SendOutcome {
     Answered(Response<Buffered>),
     /// No usable response has arrived. Holds the report for the cluster, and the error for the caller.
     Failed(Observation, Refusal),
-    /// The proxy does not trust the vendor's TLS certificate. The call is not retried, because that would only delay the error.
+    /// The proxy does not trust the vendor's TLS certificate. The call is not retried, because that would
+    /// only delay the error.
     Untrusted(Refusal),
-    /// The proxy chose not to send the request, for example because the caller's token was revoked or the vendor's IP address is
-    /// not allowed.
+    /// The proxy chose not to send the request, for example because the caller's token was revoked or the
+    /// vendor's IP address is not allowed.
     NotSent(Refusal),
-    /// Nothing was sent, and the call needs a new permit. Either the permit expired while connecting, or the vendor had closed
-    /// the connection.
+    /// Nothing was sent, and the call needs a new permit. Either the permit expired while connecting, or the
+    /// vendor had closed the connection.
     NeedsNewPermit,
     /// Nothing was sent, because this OAuth grant has no valid access token.
     NoAccessToken(Arc<Grant>),
 }
 
-/// Opens a connection to the vendor before the call requests a permit, so that the permit cannot expire during the handshake.
+/// Opens a connection to the vendor before the call requests a permit, so that the permit cannot expire
+/// during the handshake.
 ///
-/// If connecting fails, the call still requests a permit. It needs one to report the failure to the cluster's circuit breaker.
-/// Does nothing for a call that may be served from the cache. While the returned `ConnectionDemand` lives, the pool expects the call.
+/// If connecting fails, the call still requests a permit. It needs one to report the failure to the cluster's
+/// circuit breaker. Does nothing for a call that may be served from the cache. While the returned
+/// `ConnectionDemand` lives, the pool expects the call.
 pub async fn warm_up(call: &Call) -> Result<Option<ConnectionDemand>, Refusal> {
     let may_be_cached = call.sharing.coalesce_key.is_some();
     if may_be_cached {
@@ -80,8 +83,9 @@ pub async fn warm_up(call: &Call) -> Result<Option<ConnectionDemand>, Refusal> {
     Ok(Some(demand))
 }
 
-/// Resolves if connecting to the vendor still fails after `patience`. Run it beside a caller's wait for a permit at an origin
-/// that has never accepted a connection, so that a wrong address does not hide behind a full limit or an open circuit.
+/// Resolves if connecting to the vendor still fails after `patience`. Run it beside a caller's wait for a
+/// permit at an origin that has never accepted a connection, so that a wrong address does not hide behind a
+/// full limit or an open circuit.
 pub async fn unreachable(instance: Arc<Instance>, patience: Duration) -> Refusal {
     sleep(patience).await;
     if !instance.pool.has_connected() {
@@ -122,7 +126,8 @@ pub async fn send(
     *request.uri_mut() = target;
     *request.headers_mut() = headers;
 
-    // The ticket and `write`, which invalidates cached reads, both track whether the vendor may be working on the request.
+    // The ticket and `write`, which invalidates cached reads, both track whether the vendor may be working on
+    // the request.
     ticket.record_sent(call);
     if let Some(write) = &mut call.sharing.write {
         write.record_sent();
@@ -178,7 +183,8 @@ async fn wait_for_head(
     Ok(answered)
 }
 
-/// Adds the proxy's credential for `key` to a request. Adds nothing if the proxy forwards the caller's own credential.
+/// Adds the proxy's credential for `key` to a request. Adds nothing if the proxy forwards the caller's own
+/// credential.
 fn attach_credential(
     call: &Call,
     key: &str,
@@ -204,7 +210,8 @@ fn record_response_head(call: &mut Call, ticket: &mut Ticket, status: StatusCode
     let upstream = &call.instance.upstream;
     let took = sent_at.elapsed();
     upstream.counts.vendor_seconds.observe(took.as_secs_f64());
-    // An unusually slow response may mean that the request reached the vendor late, and was counted late there.
+    // An unusually slow response may mean that the request reached the vendor late, and was counted late
+    // there.
     if let Some(delay) = upstream.response_times.record(&call.params.endpoint, took) {
         ticket.record_delay(delay);
     }
@@ -216,8 +223,8 @@ fn handle_send_error(
     ticket: &mut Ticket,
     mut error: TrySendError<Request<Buffered>>,
 ) -> SendOutcome {
-    // If hyper hands the request back, nothing was sent, because the vendor had closed the idle connection. Restore the
-    // body for the next attempt.
+    // If hyper hands the request back, nothing was sent, because the vendor had closed the idle connection.
+    // Restore the body for the next attempt.
     if let Some(unsent) = error.take_message() {
         ticket.record_vendor_done();
         if let Some(write) = &mut call.sharing.write {
@@ -251,8 +258,8 @@ async fn check_before_send(call: &Call) -> Result<(), Refusal> {
     call.upload.failure().map_or(Ok(()), Err)
 }
 
-/// Gets a connection for the call, and records the attempt in the journal. Fails with `SendOutcome::NeedsNewPermit` if the permit
-/// is no longer usable by then.
+/// Gets a connection for the call, and records the attempt in the journal. Fails with
+/// `SendOutcome::NeedsNewPermit` if the permit is no longer usable by then.
 async fn connect_and_journal(
     call: &mut Call,
     ticket: &Ticket,

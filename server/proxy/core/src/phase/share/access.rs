@@ -12,8 +12,8 @@ use crate::{
     state::cache::{Header, StoredResponse},
 };
 
-/// Copies a response without its `Set-Cookie` headers, which are for one caller only. Returns `None` if the body is not fully
-/// buffered, or has trailers.
+/// Copies a response without its `Set-Cookie` headers, which are for one caller only. Returns `None` if the
+/// body is not fully buffered, or has trailers.
 pub fn copy(call: &Call, response: &Response<Buffered>) -> Option<StoredResponse> {
     if response.body().trailers().is_some() {
         return None;
@@ -29,8 +29,9 @@ pub fn copy(call: &Call, response: &Response<Buffered>) -> Option<StoredResponse
     // Errors are not shared across credentials, because a caller with another credential might succeed.
     let suits_all =
         response.status().is_success() && !list(response.headers(), CACHE_CONTROL).any(is_private);
-    // On a `shared` route, callers with different credentials have the same cache key. So a response that does not suit them all
-    // records its owner, as a hash that covers the credentials. An empty owner means no restriction.
+    // On a `shared` route, callers with different credentials have the same cache key. So a response that
+    // does not suit them all records its owner, as a hash that covers the credentials. An empty owner means
+    // no restriction.
     let needs_owner = call.sharing.key_scope == KeyScope::AllCallers && !suits_all;
     let owner = if needs_owner { key::owner_hash(call).to_vec() } else { Vec::new() };
     Some(StoredResponse {

@@ -1,12 +1,15 @@
 //! The response cache, for routes that enable it.
 //!
 //! Each proxy stores responses on its own disk, and asks the cluster before each use whether they are still
-//! valid. Small responses are also stored in the cluster as shared results, so that one vendor call serves all proxies.
+//! valid. Small responses are also stored in the cluster as shared results, so that one vendor call serves
+//! all proxies.
 //!
-//! Each invalidation raises the cache's *version* in the cluster. A response is stored with the version from before its call, and
-//! is valid until its key is invalidated at a later version. The *epoch* tells this cluster from earlier ones.
+//! Each invalidation raises the cache's *version* in the cluster. A response is stored with the version from
+//! before its call, and is valid until its key is invalidated at a later version. The *epoch* tells this
+//! cluster from earlier ones.
 //!
-//! The cluster *blocks* a key while a write to it is in flight. The proxy then neither serves nor stores a response for it.
+//! The cluster *blocks* a key while a write to it is in flight. The proxy then neither serves nor stores a
+//! response for it.
 
 use std::time::Duration;
 
@@ -49,12 +52,12 @@ use crate::{
 /// The maximum size of a response that is stored in the cluster for other proxies to use.
 const RESULT_BYTES_MAX: usize = 16 << 10;
 
-/// If a response cannot be shared, the proxy stores an empty result in the cluster for this long. That result tells other proxies
-/// to call the vendor themselves.
+/// If a response cannot be shared, the proxy stores an empty result in the cluster for this long. That result
+/// tells other proxies to call the vendor themselves.
 const UNSHARED_FOR: Duration = Duration::from_secs(5);
 
-/// The longest time that a call waits for the cache to become usable. When a proxy starts to cache a resource, the cluster blocks
-/// that cache briefly, and this time covers that delay.
+/// The longest time that a call waits for the cache to become usable. When a proxy starts to cache a
+/// resource, the cluster blocks that cache briefly, and this time covers that delay.
 const BLOCKED_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Invalidates the call's cached response in all proxies.
@@ -66,10 +69,11 @@ pub async fn invalidate(call: &Call) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Asks the cluster whether the call may use the cache, and which versions of its cached response are valid. Stores the answer in
-/// `call.sharing`, where an `entry` of `None` disables caching for this call.
+/// Asks the cluster whether the call may use the cache, and which versions of its cached response are valid.
+/// Stores the answer in `call.sharing`, where an `entry` of `None` disables caching for this call.
 ///
-/// Returns the cache key's *generation*: its oldest valid version as text, which changes each time that key is invalidated.
+/// Returns the cache key's *generation*: its oldest valid version as text, which changes each time that key
+/// is invalidated.
 pub async fn prepare_entry(call: &mut Call) -> Result<String, Refusal> {
     let hash = key::response_hash(call);
     let request =
@@ -86,7 +90,8 @@ pub async fn prepare_entry(call: &mut Call) -> Result<String, Refusal> {
     call.upstream.last_failure.cluster_answered();
     let generation = validity.map_or(0, |validity| validity.oldest_valid_version).to_string();
     if blocked_for(validity).is_none() {
-        // `alias_version` matters only for writes. Permit requests with the same `coalesce_key` share one response.
+        // `alias_version` matters only for writes. Permit requests with the same `coalesce_key` share one
+        // response.
         call.sharing.entry = Some(Box::new(Entry { hash, validity, alias_version: 0 }));
         call.sharing.coalesce_key = Some(request.key + &generation);
     } else {
@@ -128,7 +133,8 @@ pub async fn read_from_disk(call: &mut Call) -> Result<LookupResult, Refusal> {
     Ok(found)
 }
 
-/// The conditions that a response on disk must meet. `None` if [`prepare_entry`] has not learned which versions are valid.
+/// The conditions that a response on disk must meet. `None` if [`prepare_entry`] has not learned which
+/// versions are valid.
 fn disk_lookup(call: &Call) -> Option<Lookup> {
     let entry = call.sharing.entry.as_ref()?;
     let validity = entry.validity.as_ref()?;
@@ -142,8 +148,8 @@ fn disk_lookup(call: &Call) -> Option<Lookup> {
     })
 }
 
-/// Decodes a cached response that the cluster returned instead of a permit. Returns `None` if the call cannot use it and needs
-/// its own permit.
+/// Decodes a cached response that the cluster returned instead of a permit. Returns `None` if the call cannot
+/// use it and needs its own permit.
 pub async fn serve_from_cluster(call: &mut Call, result: SharedResult) -> Option<Response<Buffered>> {
     // Clear the key, so that a further permit request gets a permit instead of this result again.
     call.sharing.coalesce_key = None;
@@ -155,8 +161,8 @@ pub async fn serve_from_cluster(call: &mut Call, result: SharedResult) -> Option
             response.headers_mut().insert(AGE, result.age.as_secs().into());
             Some(response)
         }
-        // The cached response is for other credentials. Switch to a cache key that includes this call's credentials, so that this
-        // call's response does not replace it.
+        // The cached response is for other credentials. Switch to a cache key that includes this call's
+        // credentials, so that this call's response does not replace it.
         LookupResult::Private => {
             call.sharing.key_scope = KeyScope::OneCaller;
             let hash = key::response_hash(call);
@@ -169,8 +175,9 @@ pub async fn serve_from_cluster(call: &mut Call, result: SharedResult) -> Option
     }
 }
 
-/// Caches the vendor's response on disk if it is a complete success, or a "not found" on a route with `cache_misses`. Also sets
-/// `exchange.shared_result` to the result that the permit's release will store in the cluster for other proxies.
+/// Caches the vendor's response on disk if it is a complete success, or a "not found" on a route with
+/// `cache_misses`. Also sets `exchange.shared_result` to the result that the permit's release will store in
+/// the cluster for other proxies.
 pub async fn store(call: &Call, exchange: &mut Exchange) {
     // A failed attempt has already released its permit.
     let holds_permit = exchange.ticket.is_some();
@@ -202,8 +209,8 @@ fn fits_entry(call: &Call, response: &Response<Buffered>) -> bool {
     // The cache key includes the vendor credential, whose file may have changed while the call waited.
     let is_key_unchanged =
         call.sharing.entry.as_ref().is_some_and(|entry| entry.hash == key::response_hash(call));
-    // The vendor may return a record with a different id than the caller asked for, as it does for merged contacts. A later write
-    // to the returned id would not invalidate this cache entry.
+    // The vendor may return a record with a different id than the caller asked for, as it does for merged
+    // contacts. A later write to the returned id would not invalidate this cache entry.
     let is_other_record = call.params.records.as_ref().is_some_and(|records| {
         let asks_by_numeric_id = records.iter().all(|id| id.parse::<u64>().is_ok());
         asks_by_numeric_id && other_id(records, response).is_some()
@@ -262,8 +269,8 @@ fn disk_record(call: &Call, stored: StoredResponse, age: Duration) -> Option<Rec
     })
 }
 
-/// The timeout for reading or writing the cache on disk. It is a fraction of the call's remaining wait, so that the call still
-/// has time to go to the vendor if the disk stalls.
+/// The timeout for reading or writing the cache on disk. It is a fraction of the call's remaining wait, so
+/// that the call still has time to go to the vendor if the disk stalls.
 fn disk_timeout(call: &Call) -> Duration {
     (call.wait.remaining() / 4).max(DECISION_TIME)
 }

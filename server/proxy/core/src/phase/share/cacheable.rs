@@ -1,7 +1,7 @@
 //! Decides from a response's status and body whether it may be cached.
 //!
-//! Complete successes without errors in their body may be cached. So may *misses*, in which the vendor says that it found
-//! nothing.
+//! Complete successes without errors in their body may be cached. So may *misses*, in which the vendor says
+//! that it found nothing.
 
 use std::{
     fmt,
@@ -47,7 +47,8 @@ pub fn is_miss(route: &Settings, response: &Response<Buffered>) -> bool {
     route.is_miss(response.status().as_u16(), &body.unwrap_or_default())
 }
 
-/// Whether a response has a cacheable status, is complete, and reports no error in its body. Parses on a blocking thread.
+/// Whether a response has a cacheable status, is complete, and reports no error in its body. Parses on a
+/// blocking thread.
 pub fn is_cacheable(response: &Response<Buffered>) -> impl Future<Output = bool> + use<> {
     let has_cacheable_status = matches!(
         response.status(),
@@ -58,7 +59,8 @@ pub fn is_cacheable(response: &Response<Buffered>) -> impl Future<Output = bool>
         || response.status() == StatusCode::NO_CONTENT;
     // Do not search the body of a 404 for errors, because it is expected to contain one.
     let must_parse_json = is_json(response.headers()) && response.status() != StatusCode::NOT_FOUND;
-    // Only JSON and gzip reveal a truncation when they are read. For other bodies, rely on the HTTP framing (`has_known_end`).
+    // Only JSON and gzip reveal a truncation when they are read. For other bodies, rely on the HTTP framing
+    // (`has_known_end`).
     let coding_if_checkable =
         Coding::of(response.headers()).filter(|coding| must_parse_json || *coding == Coding::Gzip);
     async move {
@@ -79,13 +81,14 @@ pub fn is_cacheable(response: &Response<Buffered>) -> impl Future<Output = bool>
     }
 }
 
-/// Whether a gzip body is complete. A gzip stream ends with a checksum, so its decoder fails if the stream is cut off.
+/// Whether a gzip body is complete. A gzip stream ends with a checksum, so its decoder fails if the stream is
+/// cut off.
 fn decodes_to_its_end(body: impl Read) -> bool {
     io::copy(&mut body.take(DECODED_BYTES_MAX), &mut io::sink()).is_ok_and(|bytes| bytes < DECODED_BYTES_MAX)
 }
 
-/// Whether a JSON body is complete and reports no error. Some vendors label other content as JSON, so a body with a syntax error
-/// is accepted if `has_known_end` shows that it is complete.
+/// Whether a JSON body is complete and reports no error. Some vendors label other content as JSON, so a body
+/// with a syntax error is accepted if `has_known_end` shows that it is complete.
 fn is_cacheable_json(body: impl Read, has_known_end: bool) -> bool {
     let mut body = BufReader::new(body.take(DECODED_BYTES_MAX));
     let Ok(start) = body.fill_buf() else { return false };
@@ -112,8 +115,8 @@ impl<'de> Deserialize<'de> for IsTruthy {
     }
 }
 
-/// Checks whether the value of a JSON `error` or `errors` field reports an error. If the value is a negative or fractional
-/// number, parsing fails, and the response is not cached either.
+/// Checks whether the value of a JSON `error` or `errors` field reports an error. If the value is a negative
+/// or fractional number, parsing fails, and the response is not cached either.
 impl<'de> Visitor<'de> for IsTruthy {
     type Value = bool;
 

@@ -1,10 +1,11 @@
 //! Computes the cache keys that decide which calls are identical and may share a response.
 //!
-//! A cache key covers everything that decides access: the origin, the credential that goes to the vendor, and the caller's token.
-//! It includes every header that is not known to be irrelevant to the response. So a credential in an unknown header still keeps
-//! two callers apart.
+//! A cache key covers everything that decides access: the origin, the credential that goes to the vendor, and
+//! the caller's token. It includes every header that is not known to be irrelevant to the response. So a
+//! credential in an unknown header still keeps two callers apart.
 //!
-//! A route that sets `shared` uses [`KeyScope::AllCallers`], which leaves out the caller's token and the known credential headers.
+//! A route that sets `shared` uses [`KeyScope::AllCallers`], which leaves out the caller's token and the
+//! known credential headers.
 
 use ring::digest::{Context, SHA256};
 
@@ -54,8 +55,8 @@ fn hash(call: &Call, scope: KeyScope, more: &[&str]) -> Hash {
         add(caller_identity(call).as_bytes());
         add(call.params.labels.key.as_bytes());
     }
-    // Hash the vendor credentials and the version of the tenant's last removal. A new customer that reuses a tenant's name
-    // differs in one of them, and so cannot get the former customer's responses.
+    // Hash the vendor credentials and the version of the tenant's last removal. A new customer that reuses a
+    // tenant's name differs in one of them, and so cannot get the former customer's responses.
     let tenants_share_credentials = call.upstream.credentials.is_some();
     if scope == KeyScope::OneCaller || !tenants_share_credentials {
         for secret in call.instance.credentials.identities() {
@@ -80,8 +81,9 @@ fn relevant_headers(call: &Call, scope: KeyScope) -> Vec<(&str, &[u8])> {
     headers
 }
 
-/// Identifies the caller by its token. A read uses the token's secret rather than its name, because a new token can reuse an old
-/// name. A write uses the token's team, so that a repeated write is recognized even if another worker sends it.
+/// Identifies the caller by its token. A read uses the token's secret rather than its name, because a new
+/// token can reuse an old name. A write uses the token's team, so that a repeated write is recognized even if
+/// another worker sends it.
 fn caller_identity(call: &Call) -> &str {
     match &call.head.bearer {
         None => "",
@@ -95,22 +97,24 @@ pub fn response_hash(call: &Call) -> Hash {
     hash(call, call.sharing.key_scope, &[])
 }
 
-/// Hashes the call together with its credentials. Unlike [`response_hash`], it includes the credentials even on a route that shares
-/// responses between callers.
+/// Hashes the call together with its credentials. Unlike [`response_hash`], it includes the credentials even
+/// on a route that shares responses between callers.
 pub fn owner_hash(call: &Call) -> Hash {
     hash(call, KeyScope::OneCaller, &[])
 }
 
-/// The hash by which identical calls in flight are merged into one vendor call. It includes the consumer and priority, so that an
-/// urgent call never waits for a less urgent call. It includes `generation`, which changes with each cache invalidation, so that
-/// a call never waits for a call that began before an invalidation.
+/// The hash by which identical calls in flight are merged into one vendor call. It includes the consumer and
+/// priority, so that an urgent call never waits for a less urgent call. It includes `generation`, which
+/// changes with each cache invalidation, so that a call never waits for a call that began before an
+/// invalidation.
 pub fn flight_hash(call: &Call, generation: &str) -> Hash {
     let labels = &call.params.labels;
     hash(call, call.sharing.key_scope, &[&labels.consumer, labels.priority.as_str_name(), generation])
 }
 
-/// The key under which the cluster caches the call's response: its path's [`prefix`], and the call's hash. Writes
-/// invalidate by prefix. Lookups that cost credits have a prefix of their own, so that writes leave them cached.
+/// The key under which the cluster caches the call's response: its path's [`prefix`], and the call's hash.
+/// Writes invalidate by prefix. Lookups that cost credits have a prefix of their own, so that writes leave
+/// them cached.
 pub fn in_cluster(call: &Call, hash: &Hash) -> String {
     let prefix = if call.params.route.is_paid_lookup() {
         prefix::PAID_LOOKUPS.to_owned()

@@ -1,8 +1,8 @@
 //! Avoids vendor calls by coalescing and caching.
 //!
-//! Identical `GET`s that are in flight in this proxy become one call. A route with a `cache` also stores its responses
-//! ([`cache`]), until they expire or a write or a webhook invalidates them. A route can also skip a write that repeats the last
-//! one ([`repeat`]).
+//! Identical `GET`s that are in flight in this proxy become one call. A route with a `cache` also stores its
+//! responses ([`cache`]), until they expire or a write or a webhook invalidates them. A route can also skip a
+//! write that repeats the last one ([`repeat`]).
 
 mod access;
 mod cache;
@@ -27,13 +27,14 @@ use crate::{
 #[expect(clippy::large_enum_variant, reason = "it is returned at once, and never stored")]
 enum LookupResult {
     Response(Response<Buffered>),
-    /// A response was found, but this caller may not receive it, because it was fetched with other credentials.
+    /// A response was found, but this caller may not receive it, because it was fetched with other
+    /// credentials.
     Private,
     Nothing,
 }
 
-/// Looks for a response to a read-only call in the cache, then from an identical call in flight. Returns `None` if the call must
-/// go to the vendor.
+/// Looks for a response to a read-only call in the cache, then from an identical call in flight. Returns
+/// `None` if the call must go to the vendor.
 pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal> {
     // Calls can be compared only if their bodies are in memory.
     let is_comparable = call.upload.data().is_some()
@@ -46,8 +47,8 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
         return Ok(None);
     }
 
-    // On a `shared` route, all callers have one cache key. If the response there is private to another caller, look once more
-    // under a key that includes this caller's credentials.
+    // On a `shared` route, all callers have one cache key. If the response there is private to another
+    // caller, look once more under a key that includes this caller's credentials.
     call.sharing.key_scope =
         if call.params.route.shared == Some(true) { KeyScope::AllCallers } else { KeyScope::OneCaller };
     loop {
@@ -72,10 +73,12 @@ fn wants_fresh(call: &Call) -> bool {
         || lists(&call.headers, header::PRAGMA, "no-cache")
 }
 
-/// Does one lookup under the call's current cache key. First invalidates that key if the caller wants a fresh response.
+/// Does one lookup under the call's current cache key. First invalidates that key if the caller wants a fresh
+/// response.
 async fn find_under_key(call: &mut Call) -> Result<LookupResult, Refusal> {
     let wants_fresh = wants_fresh(call);
-    // This changes with each invalidation, so that the call does not join a call that began before one. Empty without a cache.
+    // This changes with each invalidation, so that the call does not join a call that began before one. Empty
+    // without a cache.
     let mut generation = String::new();
     if call.sharing.cache_lifetime.is_some() {
         if wants_fresh {
@@ -93,8 +96,8 @@ async fn find_under_key(call: &mut Call) -> Result<LookupResult, Refusal> {
     lead_or_follow_identical_call(call, key::flight_hash(call, &generation)).await
 }
 
-/// Waits for the response to an identical call in flight. If there is no such call, registers this call as the *leader*, which
-/// goes to the vendor while later identical calls wait for it.
+/// Waits for the response to an identical call in flight. If there is no such call, registers this call as
+/// the *leader*, which goes to the vendor while later identical calls wait for it.
 async fn lead_or_follow_identical_call(call: &mut Call, key: Hash) -> Result<LookupResult, Refusal> {
     let deadline = call.wait.deadline();
     loop {
@@ -115,8 +118,8 @@ async fn lead_or_follow_identical_call(call: &mut Call, key: Hash) -> Result<Loo
             }
             // Join again, so that one of the followers becomes the new leader.
             Some(FlightEnd::Cancelled) => {}
-            // The identical call's response cannot be shared, or did not arrive before this call's deadline. Each waiting call
-            // now goes to the vendor itself, without waiting for the others.
+            // The identical call's response cannot be shared, or did not arrive before this call's deadline.
+            // Each waiting call now goes to the vendor itself, without waiting for the others.
             Some(FlightEnd::Unshared) | None => {
                 // Without this key, the cluster does not make the call wait for identical calls either.
                 call.sharing.coalesce_key = None;
@@ -126,7 +129,8 @@ async fn lead_or_follow_identical_call(call: &mut Call, key: Hash) -> Result<Loo
     }
 }
 
-/// Turns a stored response into this call's response if the caller may receive it, and records its `source` in the summary.
+/// Turns a stored response into this call's response if the caller may receive it, and records its `source`
+/// in the summary.
 fn serve(call: &mut Call, stored: StoredResponse, source: Source) -> LookupResult {
     if !access::is_for(&stored, call) {
         return LookupResult::Private;
@@ -136,8 +140,8 @@ fn serve(call: &mut Call, stored: StoredResponse, source: Source) -> LookupResul
     LookupResult::Response(response)
 }
 
-/// Passes the response of a read-only call to the cache, and to the identical calls that wait for it. `exchange` is `None`
-/// if the call got no response.
+/// Passes the response of a read-only call to the cache, and to the identical calls that wait for it.
+/// `exchange` is `None` if the call got no response.
 pub async fn publish(call: &mut Call, mut exchange: Option<&mut Exchange>) {
     if call.sharing.entry.is_some()
         && let Some(exchange) = exchange.as_deref_mut()

@@ -1,13 +1,15 @@
 //! Skips a PUT or PATCH that equals the last write to its record, on routes with `skip_repeats`.
 //!
-//! [`find`] runs before the write is sent. If it finds nothing, [`copy`] takes the vendor's response, and [`remember`] caches it.
+//! [`find`] runs before the write is sent. If it finds nothing, [`copy`] takes the vendor's response, and
+//! [`remember`] caches it.
 //!
-//! A *record* is an object at the vendor, such as a contact. Each write through any proxy raises the record's cache version in
-//! the cluster. The write's response is cached under that new version, so it stays valid at most until the next write. If two
-//! writes overlap, their order at the vendor is unknown, so neither response is cached.
+//! A *record* is an object at the vendor, such as a contact. Each write through any proxy raises the record's
+//! cache version in the cluster. The write's response is cached under that new version, so it stays valid at
+//! most until the next write. If two writes overlap, their order at the vendor is unknown, so neither
+//! response is cached.
 //!
-//! One record can have ids in several [formats](IdForm), such as `42` and `ERP-7`. So any write that uses another id format also
-//! invalidates the cached response.
+//! One record can have ids in several [formats](IdForm), such as `42` and `ERP-7`. So any write that uses
+//! another id format also invalidates the cached response.
 
 use std::time::Duration;
 
@@ -31,11 +33,12 @@ use crate::{
     },
 };
 
-/// How long a write waits for an identical write in flight. Such overlaps happen when a write triggers a webhook, whose handler
-/// repeats the write before the first response has arrived.
+/// How long a write waits for an identical write in flight. Such overlaps happen when a write triggers a
+/// webhook, whose handler repeats the write before the first response has arrived.
 const EQUAL_WRITE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Subtracted from the route's `skip_repeats` time, so that the cache's rounding to seconds cannot extend that time.
+/// Subtracted from the route's `skip_repeats` time, so that the cache's rounding to seconds cannot extend
+/// that time.
 const ROUNDING: Duration = Duration::from_secs(1);
 
 /// The lowest cache version, which stands for no write with another id format.
@@ -51,14 +54,16 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
 
     lead_or_follow_equal_write(call).await?;
 
-    // Ask the cluster which cached versions are valid. Clear `coalesce_key`, because a write's response stays in this proxy.
+    // Ask the cluster which cached versions are valid. Clear `coalesce_key`, because a write's response stays
+    // in this proxy.
     cache::prepare_entry(call).await?;
     call.sharing.coalesce_key = None;
     let alias_version = version_of_other_id_formats(call).await?;
     if let Some(version) = alias_version
         && let Some(entry) = &mut call.sharing.entry
     {
-        // This version is part of the key on disk, so responses from before a write with another id format are not found.
+        // This version is part of the key on disk, so responses from before a write with another id format
+        // are not found.
         entry.alias_version = version;
     } else {
         // Without an entry, the call neither reads from the cache nor writes to it.
@@ -74,8 +79,8 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
     Ok(Some(response))
 }
 
-/// Waits for an equal write in flight, whose response is then in the cache. If there is none, makes this call the leader, for which
-/// later equal writes wait.
+/// Waits for an equal write in flight, whose response is then in the cache. If there is none, makes this call
+/// the leader, for which later equal writes wait.
 async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
     let until = Instant::now() + EQUAL_WRITE_WAIT_MAX.min(call.wait.remaining() / 2);
     match call.instance.equal_writes.join(key::response_hash(call), until) {
@@ -86,12 +91,13 @@ async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The cache version of the last write that used a different id format than this call. `None` if nothing may be skipped now, for
-/// example because such a write is still in flight.
+/// The cache version of the last write that used a different id format than this call. `None` if nothing may
+/// be skipped now, for example because such a write is still in flight.
 async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, Refusal> {
     let Some(name) = call.params.record_names.first() else { return Ok(Some(NO_OTHER_WRITE)) };
     let client = cache::cluster_client(call);
-    // Each write also invalidates a key that stands for its id format. Ask when the keys of the other formats were invalidated.
+    // Each write also invalidates a key that stands for its id format. Ask when the keys of the other formats
+    // were invalidated.
     let mut checks = Vec::new();
     for form in IdForm::ALL {
         if Some(form) != IdForm::of(name) {
@@ -111,7 +117,8 @@ async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, Refusal
     Ok(Some(version))
 }
 
-/// Whether the write could be skipped: an unconditional PUT or PATCH to a single record, whose body is in memory.
+/// Whether the write could be skipped: an unconditional PUT or PATCH to a single record, whose body is in
+/// memory.
 fn is_skippable(call: &Call) -> bool {
     let method = call.head.method_override.as_ref().unwrap_or(&call.head.method);
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
@@ -137,7 +144,8 @@ pub async fn copy(call: &mut Call, response: &Response<Buffered>) -> Option<Stor
     is_cacheable(response).await.then_some(StoredResponse { has_links, ..stored })
 }
 
-/// Caches a write's response under its record's new version. Then drops the leader, which wakes the identical writes that wait.
+/// Caches a write's response under its record's new version. Then drops the leader, which wakes the identical
+/// writes that wait.
 pub async fn remember(call: &mut Call, last_write: Option<(StoredResponse, u64)>) {
     let validity = call.sharing.entry.as_mut().and_then(|entry| entry.validity.as_mut());
     if let Some(validity) = validity

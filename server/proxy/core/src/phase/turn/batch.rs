@@ -1,8 +1,9 @@
 //! Acquires the permits of a batch: one for each group of its parts, such as the calls to one mailbox.
 //!
-//! The permits are acquired one after another, so the earlier permits may expire before the batch is sent. That is accepted: a
-//! batch whose groups wait for different limits might never have all permits fresh at once. Each release reports when the batch
-//! reached the vendor, so window limits count the earlier permits from that time.
+//! The permits are acquired one after another, so the earlier permits may expire before the batch is sent.
+//! That is accepted: a batch whose groups wait for different limits might never have all permits fresh at
+//! once. Each release reports when the batch reached the vendor, so window limits count the earlier permits
+//! from that time.
 //!
 //! A `Ticket` is a permit with the details that are needed to release it.
 
@@ -16,8 +17,9 @@ use crate::{
     state::definition::Definition,
 };
 
-/// Waits for the permits of all groups, and returns them in one ticket. If the batch will not be sent, gives the permits
-/// acquired so far back to the cluster. `connection_demand` keeps a vendor connection ready, which only the last wait needs.
+/// Waits for the permits of all groups, and returns them in one ticket. If the batch will not be sent, gives
+/// the permits acquired so far back to the cluster. `connection_demand` keeps a vendor connection ready,
+/// which only the last wait needs.
 pub(super) async fn wait(
     call: &mut Call,
     connection_demand: Option<ConnectionDemand>,
@@ -49,19 +51,21 @@ async fn acquire_all(
     let Some((last, others)) = batch.as_ref().and_then(|batch| batch.groups.split_last()) else {
         return acquire_from_cluster(call, connection_demand).await;
     };
-    // Send the cache key only with the last permit request, because the cached response belongs to the whole batch.
+    // Send the cache key only with the last permit request, because the cached response belongs to the whole
+    // batch.
     let coalesce_key = call.sharing.coalesce_key.take();
     let shares_slots =
         batch.as_ref().is_some_and(|batch| shares_slots(&batch.groups, &call.params.definition));
     for group in others {
         // The only other result is a cached response, which needs the cache key.
         if let Acquired::Granted(mut ticket) = acquire(call, group, None).await? {
-            // Free this group's concurrency slots if a later group may need them, or the batch could deadlock with itself. The
-            // batch is one HTTP call, so the last permit's slots are enough.
+            // Free this group's concurrency slots if a later group may need them, or the batch could deadlock
+            // with itself. The batch is one HTTP call, so the last permit's slots are enough.
             if shares_slots {
                 ticket.release_own_in_background(Outcome::Unknown, std::convert::identity);
             }
-            // Request the same vendor key for the remaining groups, because the batch is sent with one credential.
+            // Request the same vendor key for the remaining groups, because the batch is sent with one
+            // credential.
             call.params.labels.key.clone_from(&ticket.key);
             earlier.push(*ticket);
         }
@@ -89,8 +93,8 @@ async fn acquire(
     Ok(acquired)
 }
 
-/// Whether two of the groups, which are sorted by subject, may need slots of the same counter. A concurrency limit per subject
-/// has a counter for each subject, so only groups with the same subject compete there.
+/// Whether two of the groups, which are sorted by subject, may need slots of the same counter. A concurrency
+/// limit per subject has a counter for each subject, so only groups with the same subject compete there.
 fn shares_slots(groups: &[Group], definition: &Definition) -> bool {
     let shares_subject = groups.windows(2).any(|pair| pair[0].subject == pair[1].subject);
     let mut concurrency_limits =

@@ -1,8 +1,8 @@
 //! Acquires a permit for a call, and waits for it if necessary.
 //!
-//! The proxy first requests a permit without waiting. If the denial shows that no permit can be granted before the deadline, the
-//! call is rejected immediately. Otherwise the request enters the cluster's queue. A retry keeps the call's original position in
-//! that queue.
+//! The proxy first requests a permit without waiting. If the denial shows that no permit can be granted
+//! before the deadline, the call is rejected immediately. Otherwise the request enters the cluster's queue. A
+//! retry keeps the call's original position in that queue.
 //!
 //! A `Denial` is the cluster's "not now" to the proxy.
 
@@ -32,18 +32,19 @@ use crate::{
     state::waiting::DECISION_TIME,
 };
 
-/// How often a call that has already failed requests a permit again, while the cluster's circuit breaker blocks calls to the
-/// failing vendor.
+/// How often a call that has already failed requests a permit again, while the cluster's circuit breaker
+/// blocks calls to the failing vendor.
 const CIRCUIT_POLL: Duration = Duration::from_secs(1);
 
 /// How often a call requests a permit again while other calls may get credits refunded.
 const REFUND_POLL: Duration = Duration::from_millis(250);
 
-/// A deferred call asks again if its permit is this much later than expected. It keeps its place in the queue.
+/// A deferred call asks again if its permit is this much later than expected. It keeps its place in the
+/// queue.
 const DEFERRED_OVERDUE_AFTER: Duration = Duration::from_secs(12);
 
-/// How long a call waits for the response to an identical call in another proxy. The wait is bounded because that proxy may have
-/// died, or its call may hang.
+/// How long a call waits for the response to an identical call in another proxy. The wait is bounded because
+/// that proxy may have died, or its call may hang.
 const OTHER_PROXY_WAIT: Duration = Duration::from_secs(5);
 
 /// The successful result of waiting for a permit.
@@ -57,11 +58,13 @@ pub enum Acquired {
 /// How one round of asking the cluster has ended, unless the call was refused.
 enum Round {
     Acquired(Acquired),
-    /// Nothing was decided, for example because the call left the queue when its caller seemed about to time out.
+    /// Nothing was decided, for example because the call left the queue when its caller seemed about to time
+    /// out.
     AskAgain,
 }
 
-/// Waits for a permit or a cached result. `demand` keeps a vendor connection ready in case the permit is granted immediately.
+/// Waits for a permit or a cached result. `demand` keeps a vendor connection ready in case the permit is
+/// granted immediately.
 pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<Acquired, Refusal> {
     // A GraphQL query reserves the cost of earlier queries with the same shape.
     if let Some(shape) = call.params.query {
@@ -89,8 +92,8 @@ async fn acquire_from_cluster(
     mut demand: Option<ConnectionDemand>,
 ) -> Result<Acquired, Refusal> {
     loop {
-        // Refuse the call if its caller would probably time out before the response. That timeout is only inferred, so
-        // the proxy may first wait to see whether the caller stays connected.
+        // Refuse the call if its caller would probably time out before the response. That timeout is only
+        // inferred, so the proxy may first wait to see whether the caller stays connected.
         if call.wait.would_miss_estimated_timeout() {
             let has_caller_stayed = Box::pin(call.wait.try_to_outlast_estimated_timeout()).await?;
             if !has_caller_stayed {
@@ -101,8 +104,8 @@ async fn acquire_from_cluster(
         let first_requested_at = call.wait.first_requested_at;
         call.wait.first_requested_at.get_or_insert(now);
         match request_or_queue(call, first_requested_at, demand.take()).await {
-            // Return the permit if the response would arrive after the timeout that the caller has stated. Its SDK would then
-            // retry, and could repeat a write that the vendor has performed.
+            // Return the permit if the response would arrive after the timeout that the caller has stated.
+            // Its SDK would then retry, and could repeat a write that the vendor has performed.
             Ok(Round::Acquired(Acquired::Granted(ticket)))
                 if call.wait.would_miss_announced_timeout(&call.params.endpoint) =>
             {
@@ -111,7 +114,8 @@ async fn acquire_from_cluster(
             }
             Ok(Round::Acquired(acquired)) => return Ok(acquired),
             Ok(Round::AskAgain) => {}
-            // The resource's definition may have changed since the call arrived. If so, retry with the new definition.
+            // The resource's definition may have changed since the call arrived. If so, retry with the new
+            // definition.
             Err(refusal) if refusal.reason == Reason::InvalidRequest => {
                 let have_params_changed = Box::pin(call.refresh_params()).await?;
                 if !have_params_changed {
@@ -143,8 +147,8 @@ async fn request_or_queue(
         if call.sharing.coalesce_key.is_some() {
             return Box::pin(wait_for_other_proxy(call)).await;
         }
-        // Refuse a deferred (stored) call whose earlier attempts still hold concurrency slots, so that it is tried later. In the
-        // queue, it would block the calls behind it.
+        // Refuse a deferred (stored) call whose earlier attempts still hold concurrency slots, so that it is
+        // tried later. In the queue, it would block the calls behind it.
         if !call.wait.has_caller() {
             return Err(Refusal { concerns_only_this_call: true, ..Error::Denied(denial).into() });
         }
@@ -173,7 +177,8 @@ async fn queue_or_refuse(
     let queue_guard =
         instance.upstream.waiters.enter_queue(&instance.name, &call.params.labels, paused_endpoint);
 
-    // Other waiting calls do not count for a retry, which keeps its place in the queue, or for a deferred call.
+    // Other waiting calls do not count for a retry, which keeps its place in the queue, or for a deferred
+    // call.
     let is_first_request = first_requested_at.is_none();
     let mut ahead = queue_guard.ahead;
     if !is_first_request || !call.wait.has_caller() {
@@ -222,22 +227,26 @@ fn paused_endpoint<'d>(call: &Call, denial: &'d Denial) -> Option<&'d str> {
     (paused == call.params.endpoint).then_some(paused)
 }
 
-/// Whether calls in flight may refund part of their reserved cost to the exhausted limit, and this call has time to wait for that.
+/// Whether calls in flight may refund part of their reserved cost to the exhausted limit, and this call has
+/// time to wait for that.
 fn should_wait_for_refund(call: &Call, denial: &Denial, is_first_request: bool) -> bool {
-    // The first denial can arrive before this proxy has seen the permits of concurrent calls, so assume that there are some.
+    // The first denial can arrive before this proxy has seen the permits of concurrent calls, so assume that
+    // there are some.
     let may_get_refund = is_first_request || call.instance.refunds.may_arrive();
     let limit_gets_refunds = call.params.corrects_cost_on(&denial.limit);
     may_get_refund && limit_gets_refunds && call.wait.remaining() > REFUND_POLL
 }
 
-/// While the circuit breaker is open, a call that has already failed stays out of the queue, so that a different call tests whether
-/// the vendor has recovered. The failed call's URL may be the only one that fails.
+/// While the circuit breaker is open, a call that has already failed stays out of the queue, so that a
+/// different call tests whether the vendor has recovered. The failed call's URL may be the only one that
+/// fails.
 fn should_let_others_test_vendor(call: &Call, denial: &Denial) -> bool {
     call.history.count(tollgate_vendors::verdict::Cause::Vendor) > 0
         && matches!(denial.reason, DenialReason::CircuitOpen { .. })
 }
 
-/// Waits for a permit in the cluster's queue. Returns `None` if the call left the queue before it was granted or denied.
+/// Waits for a permit in the cluster's queue. Returns `None` if the call left the queue before it was granted
+/// or denied.
 async fn wait_in_cluster_queue(
     call: &Call,
     first_requested_at: Option<Instant>,
@@ -261,15 +270,17 @@ async fn wait_in_cluster_queue(
         () = request::time_to_skip_turn(call) => None,
         // This branch never completes. It only keeps a connection ready.
         () = connect_before(call, shortest_wait) => None,
-        // The permit is overdue. The cluster may be making this call wait for the response to an identical call in another proxy,
-        // and that call may hang. So leave the queue and ask again.
+        // The permit is overdue. The cluster may be making this call wait for the response to an identical
+        // call in another proxy, and that call may hang. So leave the queue and ask again.
         () = sleep(shortest_wait + OTHER_PROXY_WAIT), if call.sharing.coalesce_key.is_some() => None,
-        // A quota or a pause may have come in between. Only a new denial tells the backlog why it waits, and for how long.
+        // A quota or a pause may have come in between. Only a new denial tells the backlog why it waits, and
+        // for how long.
         () = sleep(shortest_wait + DEFERRED_OVERDUE_AFTER), if !call.wait.has_caller() => None,
     }
 }
 
-/// Converts the cluster's decision into `Acquired`. After a permit, may also start to prefetch permits for similar calls.
+/// Converts the cluster's decision into `Acquired`. After a permit, may also start to prefetch permits for
+/// similar calls.
 fn into_acquired(call: &mut Call, decision: Coalesced) -> Acquired {
     match decision {
         Coalesced::Permit(permit) => {
@@ -280,15 +291,16 @@ fn into_acquired(call: &mut Call, decision: Coalesced) -> Acquired {
     }
 }
 
-/// Waits briefly for the response to an identical call in another proxy. If that call is still in flight afterwards, this call
-/// stops waiting for it and will request its own permit.
+/// Waits briefly for the response to an identical call in another proxy. If that call is still in flight
+/// afterwards, this call stops waiting for it and will request its own permit.
 async fn wait_for_other_proxy(call: &mut Call) -> Result<Round, Refusal> {
     let waiting =
         request(call).wait_up_to(OTHER_PROXY_WAIT.min(call.wait.remaining() / 2)).deadline(DECISION_TIME);
     match call.wait.in_queue(send_request(call, waiting)).await? {
         Err(Error::Denied(denial)) => {
             if denial.reason == DenialReason::CallUnderWay {
-                // The cluster recognises identical calls by this key. Without it, this call gets its own permit.
+                // The cluster recognises identical calls by this key. Without it, this call gets its own
+                // permit.
                 call.sharing.coalesce_key = None;
             }
             Ok(Round::AskAgain)
@@ -297,8 +309,8 @@ async fn wait_for_other_proxy(call: &mut Call) -> Result<Round, Refusal> {
     }
 }
 
-/// Sleeps until shortly before the call can get its permit, and then keeps a connection to the vendor open for it. Runs until the
-/// future is dropped.
+/// Sleeps until shortly before the call can get its permit, and then keeps a connection to the vendor open
+/// for it. Runs until the future is dropped.
 async fn connect_before(call: &Call, shortest_wait: Duration) {
     let pool = &call.instance.pool;
     sleep(shortest_wait.saturating_sub(pool.lead_time())).await;

@@ -10,12 +10,12 @@ use tollgate_client::{
 use super::{Ticket, request::preliminary_request};
 use crate::{call::Call, state::waiting::DECISION_TIME};
 
-/// The proxy starts to fetch permits in advance only if every limit has at least this many units left. Every limit must also be
-/// at most half used.
+/// The proxy starts to fetch permits in advance only if every limit has at least this many units left. Every
+/// limit must also be at most half used.
 const ROOM_MIN: i64 = 1_000;
 
-/// How long the proxy keeps prefetched permits. If the cluster pauses the resource, the proxy may keep sending calls for up to
-/// this long.
+/// How long the proxy keeps prefetched permits. If the cluster pauses the resource, the proxy may keep
+/// sending calls for up to this long.
 const CHUNK_LIFETIME: Duration = Duration::from_millis(100);
 
 /// Takes a share of a prefetched permit, if the call may use one.
@@ -45,7 +45,8 @@ pub fn start(call: &Call, permit: &Permit) {
     let is_evenly_spaced =
         resource.limits.iter().any(|limit| matches!(limit.kind, Some(Kind::LeakyBucket(_))));
     let is_cost_known = resource.operation_costs.is_empty() || call.params.labels.cost.is_some();
-    // One permit can be split among many calls only if they need neither concurrency slots nor their own points in time.
+    // One permit can be split among many calls only if they need neither concurrency slots nor their own
+    // points in time.
     let is_divisible = permit.slots().is_empty() && !is_evenly_spaced && is_cost_known;
     if !needs_own_permit(call) && is_divisible && permit.usage().iter().all(has_room) {
         // Prefetched permits are used for all endpoints, so their request names no endpoint.
@@ -60,7 +61,8 @@ pub fn start(call: &Call, permit: &Permit) {
     }
 }
 
-/// Whether the call cannot use a prefetched permit, mostly because its release must carry its own cost or response.
+/// Whether the call cannot use a prefetched permit, mostly because its release must carry its own cost or
+/// response.
 fn needs_own_permit(call: &Call) -> bool {
     let params = &call.params;
     // A deferred call may be slow to use its permit, and a prefetched permit could expire in that time.

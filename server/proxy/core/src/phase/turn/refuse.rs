@@ -25,8 +25,8 @@ pub fn without_waiting(call: &Call, denial: Denial, earliest: Option<Duration>) 
     Refusal { concerns_some_calls, ..refusal }
 }
 
-/// Builds the error for a denied call. Its `Retry-After` allows for the calls that are waiting, and for the retries of calls that
-/// were rejected earlier.
+/// Builds the error for a denied call. Its `Retry-After` allows for the calls that are waiting, and for the
+/// retries of calls that were rejected earlier.
 fn with_scheduled_retry(call: &Call, mut denial: Denial, earliest: Option<Duration>, why: &str) -> Refusal {
     let earliest = match earliest.max(denial.retry_after) {
         Some(earliest) if call.wait.has_caller() => earliest,

@@ -8,13 +8,15 @@ use tollgate_client::{Acquire, Coalesced, Error, Priority};
 
 use crate::call::Call;
 
-/// A call of low priority that may wait no longer than this skips its turn at once, because it has no time to ask twice.
+/// A call of low priority that may wait no longer than this skips its turn at once, because it has no time to
+/// ask twice.
 const TIME_TO_ASK_AGAIN: Duration = Duration::from_millis(500);
 
 /// The cluster's pending reply: a permit, or the response of an identical call. A denial is an error.
 pub type Decision<'a> = BoxFuture<'a, Result<Coalesced, Error>>;
 
-/// Sends a permit request. If the call has a `coalesce_key`, the cluster may return an identical call's response instead.
+/// Sends a permit request. If the call has a `coalesce_key`, the cluster may return an identical call's
+/// response instead.
 pub fn send_request(call: &Call, request: Acquire) -> Decision<'static> {
     match &call.sharing.coalesce_key {
         Some(key) => request.coalesce(key).into_future(),
@@ -22,7 +24,8 @@ pub fn send_request(call: &Call, request: Acquire) -> Decision<'static> {
     }
 }
 
-/// Like [`send_request`], for a request that may wait in the cluster's queue. Uses the shared stream if too many requests are waiting.
+/// Like [`send_request`], for a request that may wait in the cluster's queue. Uses the shared stream if too
+/// many requests are waiting.
 pub fn send_queued_request<'a>(
     call: &'a Call,
     request: impl Fn() -> Acquire + Send + Sync + 'a,
@@ -36,8 +39,8 @@ pub fn send_queued_request<'a>(
             let coalesce_key = call.sharing.coalesce_key.as_deref().unwrap_or_default();
             let by_stream = queued.stream.coalesce(request().coalesce(coalesce_key));
             match by_stream.await {
-                // The shared stream is full, or is unusable because only HTTP/1.1 reaches the cluster. Fall back to a separate
-                // RPC.
+                // The shared stream is full, or is unusable because only HTTP/1.1 reaches the cluster. Fall
+                // back to a separate RPC.
                 Err(Error::Overloaded { .. } | Error::Invalid { .. }) => {}
                 decision => return decision,
             }
@@ -64,8 +67,8 @@ pub fn preliminary_request(call: &Call) -> Acquire {
     request(call).asks_again(is_deferred || (takes_turns && call.wait.remaining() > TIME_TO_ASK_AGAIN))
 }
 
-/// Builds the call's permit request, without sending it. The permit's slots are freed if this proxy dies (`for_call`), and a
-/// permit whose grant never reaches the proxy is returned (`give_back_if_unknown`).
+/// Builds the call's permit request, without sending it. The permit's slots are freed if this proxy dies
+/// (`for_call`), and a permit whose grant never reaches the proxy is returned (`give_back_if_unknown`).
 pub fn request(call: &Call) -> Acquire {
     let labels = &call.params.labels;
     let mut request = call.upstream.context.client.acquire(&*call.instance.name).for_call();

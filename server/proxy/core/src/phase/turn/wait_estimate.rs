@@ -1,7 +1,9 @@
-//! Estimates the earliest time at which a call can get a permit. The estimate is optimistic, because it counts only waiting calls
-//! of the same consumer and priority. So a call that is allowed to wait may still time out.
+//! Estimates the earliest time at which a call can get a permit. The estimate is optimistic, because it
+//! counts only waiting calls of the same consumer and priority. So a call that is allowed to wait may still
+//! time out.
 //!
-//! A denial names the limit that caused it in `limit`, and lists all limits without room for the request in `exhausted`.
+//! A denial names the limit that caused it in `limit`, and lists all limits without room for the request in
+//! `exhausted`.
 
 use std::time::Duration;
 
@@ -12,18 +14,20 @@ use tollgate_client::{
 
 use crate::state::definition::Definition;
 
-/// Estimates the shortest time until a denied request can get a permit. Returns `None` if an operator has to act first.
+/// Estimates the shortest time until a denied request can get a permit. Returns `None` if an operator has to
+/// act first.
 ///
 /// `ahead` is the number of similar requests that this proxy already has in the cluster's queue.
 pub fn earliest_grant(definition: &Definition, denial: &Denial, ahead: u64) -> Option<Duration> {
-    // Ignore the `retry_after` of a concurrency limit. It says when a lease expires, but a running call may end and free its slot
-    // at any moment. Only the rate limits that are exhausted too set a minimum.
+    // Ignore the `retry_after` of a concurrency limit. It says when a lease expires, but a running call may
+    // end and free its slot at any moment. Only the rate limits that are exhausted too set a minimum.
     if definition.counts_slots(&denial.limit) {
         let rates = denial.exhausted.iter().filter(|exhausted| !definition.counts_slots(&exhausted.limit));
         return Some(rates.filter_map(|exhausted| exhausted.retry_after).max().unwrap_or_default());
     }
     let until_room = match denial.reason {
-        // No limit has to refill: the request only waits behind others, or for a call that may end at any moment.
+        // No limit has to refill: the request only waits behind others, or for a call that may end at any
+        // moment.
         DenialReason::OthersWait | DenialReason::CallUnderWay => Duration::ZERO,
         _ => denial.retry_after?.saturating_sub(tolerance(definition, &denial.limit)),
     };
@@ -31,7 +35,8 @@ pub fn earliest_grant(definition: &Definition, denial: &Denial, ahead: u64) -> O
     Some(until_room.saturating_add(time_in_queue(definition, denial, ahead).unwrap_or(Duration::ZERO)))
 }
 
-/// How long the denying limit takes to serve the requests that are ahead in the queue. `None` if that cannot be estimated.
+/// How long the denying limit takes to serve the requests that are ahead in the queue. `None` if that cannot
+/// be estimated.
 fn time_in_queue(definition: &Definition, denial: &Denial, ahead: u64) -> Option<Duration> {
     let limit = definition.limit(&denial.limit)?;
     let Definition(resource) = definition;
@@ -45,8 +50,9 @@ fn time_in_queue(definition: &Definition, denial: &Denial, ahead: u64) -> Option
         .iter()
         .find(|exhausted| exhausted.limit == denial.limit)
         .map_or(1, |exhausted| exhausted.requested);
-    // Estimate the total cost of the requests that are ahead in the queue. This proxy knows only its own requests. The cluster
-    // knows those of all proxies, but ignores their costs and misses requests still on their way. Use the larger figure.
+    // Estimate the total cost of the requests that are ahead in the queue. This proxy knows only its own
+    // requests. The cluster knows those of all proxies, but ignores their costs and misses requests still on
+    // their way. Use the larger figure.
     let units = ahead.saturating_mul(cost).max(denial.waiting_ahead.into());
     time_to_grant(limit, units)
 }
@@ -58,7 +64,8 @@ fn counts_calls(limit: &Limit) -> bool {
 
 /// The average time between two grants when the limit named `limit` is saturated.
 ///
-/// If that limit is unknown or does not limit the rate of calls, uses the fastest of the limits that apply to all calls.
+/// If that limit is unknown or does not limit the rate of calls, uses the fastest of the limits that apply to
+/// all calls.
 pub fn spacing(definition: &Definition, limit: Option<&str>) -> Duration {
     // Average over very many calls, because `time_to_grant` rounds down to whole windows.
     const CALLS: u32 = 1_000_000_000;
@@ -70,7 +77,8 @@ pub fn spacing(definition: &Definition, limit: Option<&str>) -> Duration {
     named.or_else(|| definition.limits_of_all_calls().filter_map(spacing_of).min()).unwrap_or_default()
 }
 
-/// A string that identifies the limit counter or the pause that caused `denial`. Denials with the same cause get the same string.
+/// A string that identifies the limit counter or the pause that caused `denial`. Denials with the same cause
+/// get the same string.
 pub fn cause(denial: &Denial) -> String {
     let mut parts = vec![denial.limit.as_str()];
     if let Some(exhausted) = denial.exhausted.iter().find(|exhausted| exhausted.limit == denial.limit) {
@@ -84,7 +92,8 @@ pub fn cause(denial: &Denial) -> String {
     parts.join("\n")
 }
 
-/// Whether a denial concerns only a subject, an operation or an endpoint, so that other calls of the consumer may get permits.
+/// Whether a denial concerns only a subject, an operation or an endpoint, so that other calls of the consumer
+/// may get permits.
 pub fn concerns_some_calls(definition: &Definition, denial: &Denial) -> bool {
     let is_narrow = |limit: &Limit| limit.scope() == Scope::Subject || !limit.operations.is_empty();
     definition.limit(&denial.limit).is_some_and(is_narrow)
@@ -93,8 +102,8 @@ pub fn concerns_some_calls(definition: &Definition, denial: &Denial) -> bool {
 
 /// How much earlier than a denial's `retry_after` the limit may have room again.
 ///
-/// A window limit assumes that each call in flight reaches the vendor as late as the dispatch tolerance allows. If the calls end
-/// sooner, the limit frees their capacity sooner.
+/// A window limit assumes that each call in flight reaches the vendor as late as the dispatch tolerance
+/// allows. If the calls end sooner, the limit frees their capacity sooner.
 fn tolerance(definition: &Definition, limit: &str) -> Duration {
     let kind = definition.limit(limit).and_then(|limit| limit.kind.as_ref());
     if !matches!(kind, Some(Kind::SlidingWindow(_) | Kind::FixedWindow(_))) {

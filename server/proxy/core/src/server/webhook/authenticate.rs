@@ -1,4 +1,5 @@
-//! Checks that a webhook comes from the vendor. Salesforce sends a secret in the URL, and HubSpot signs the request with it.
+//! Checks that a webhook comes from the vendor. Salesforce sends a secret in the URL, and HubSpot signs the
+//! request with it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -67,20 +68,22 @@ fn webhook_secret(upstream: &Upstream, tenant: Option<&str>) -> Option<Arc<str>>
     Some(Secret::open(&source).ok()?.current())
 }
 
-/// Whether the query has the right `secret` parameter. Salesforce does not sign its messages, so the secret is part of the URL.
+/// Whether the query has the right `secret` parameter. Salesforce does not sign its messages, so the secret
+/// is part of the URL.
 pub fn has_secret_in_url(head: &Parts, secret: &str) -> bool {
     let mut query = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
     query.any(|(name, value)| name == "secret" && bool::from(value.as_bytes().ct_eq(secret.as_bytes())))
 }
 
-/// The base URLs that the vendor may have signed. There are several, because `--public-url` may be an internal URL, and a load
-/// balancer may have terminated TLS without setting `X-Forwarded-Proto`.
+/// The base URLs that the vendor may have signed. There are several, because `--public-url` may be an
+/// internal URL, and a load balancer may have terminated TLS without setting `X-Forwarded-Proto`.
 fn signed_urls(upstream: &Upstream, head: &Parts) -> BTreeSet<String> {
     let requested = requested_url(upstream, head);
     [public_url(upstream, head), requested.replacen("http://", "https://", 1), requested].into()
 }
 
-/// Verifies HubSpot's signature, an HMAC of the method, the URL, the body and the time under the app's client secret.
+/// Verifies HubSpot's signature, an HMAC of the method, the URL, the body and the time under the app's client
+/// secret.
 fn has_valid_signature(base_url: &str, head: &Parts, body: &[u8], secret: &str) -> bool {
     let Some(signature) = text(&head.headers, "x-hubspot-signature-v3") else { return false };
     let Ok(signature) = STANDARD.decode(signature) else { return false };

@@ -1,6 +1,8 @@
-//! Receives the webhooks with which vendors announce changed records: HubSpot's events, and Salesforce's outbound messages.
+//! Receives the webhooks with which vendors announce changed records: HubSpot's events, and Salesforce's
+//! outbound messages.
 //!
-//! A webhook invalidates the cached responses about its records, and all lists and searches, which may contain those records.
+//! A webhook invalidates the cached responses about its records, and all lists and searches, which may
+//! contain those records.
 
 mod authenticate;
 mod record_ids;
@@ -31,19 +33,22 @@ use crate::{
 /// The path prefix for webhooks. The upstream's path follows it, and then the tenant of a template.
 pub const WEBHOOKS: &str = "/_webhooks";
 
-/// The maximum size of a signed webhook, which must be buffered before it can be verified. HubSpot sends up to 100 small events
-/// in one webhook.
+/// The maximum size of a signed webhook, which must be buffered before it can be verified. HubSpot sends up
+/// to 100 small events in one webhook.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The read timeout for a webhook that is authenticated by a secret in its URL. Such a webhook may have any size: Salesforce
-/// sends up to 100 records with all their text, and waits this long for the proxy's response.
+/// The read timeout for a webhook that is authenticated by a secret in its URL. Such a webhook may have any
+/// size: Salesforce sends up to 100 records with all their text, and waits this long for the proxy's
+/// response.
 const LARGE_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The response body that acknowledges an outbound message. Salesforce resends the message until it gets this response.
+/// The response body that acknowledges an outbound message. Salesforce resends the message until it gets this
+/// response.
 const ACKNOWLEDGEMENT: &str = r#"<soapenv:Envelope xmlns:soapenv="http://schemas.xmlsoap.org/soap/envelope/"><soapenv:Body><notificationsResponse xmlns="http://soap.sforce.com/2005/09/outbound"><Ack>true</Ack></notificationsResponse></soapenv:Body></soapenv:Envelope>"#;
 
-/// Authenticates a webhook, invalidates the cached responses about its records, and returns the acknowledgement for the vendor.
+/// Authenticates a webhook, invalidates the cached responses about its records, and returns the
+/// acknowledgement for the vendor.
 pub async fn accept_webhook(
     instances: &Instances,
     request: Request<Body>,
@@ -63,7 +68,8 @@ pub async fn accept_webhook(
         check_signature(upstream, &head, &body, &secret)?;
     }
 
-    // Collect the ids of the changed records. Treat a body that was not fully buffered as Salesforce's XML, which can be large.
+    // Collect the ids of the changed records. Treat a body that was not fully buffered as Salesforce's XML,
+    // which can be large.
     let is_xml = body.whole().is_none_or(|data| data.trim_ascii_start().starts_with(b"<"));
     let account_selects_tenant = upstream.selector.by_tenant && tenant.is_none();
     let changes = match body.whole() {
@@ -104,20 +110,23 @@ fn acknowledgement(is_xml: bool, dropped: u64) -> Response<Body> {
     response
 }
 
-/// Invalidates a tenant's responses about the records `ids`. Returns the number of shared results that the cluster has dropped.
+/// Invalidates a tenant's responses about the records `ids`. Returns the number of shared results that the
+/// cluster has dropped.
 async fn invalidate(instances: &Instances, tenant: Option<&str>, ids: &[String]) -> Result<u64, Refusal> {
     let upstream = &instances.upstream;
     let selector = instances.upstream.selector;
     // `check_tenant` rejects the empty name, so a missing tenant is an error.
     let tenant = if selector.by_tenant { Some(check_tenant(tenant.unwrap_or(""))?) } else { None };
-    // An upstream may have an instance for each family of LLM models. Use the instance for calls that name no model.
+    // An upstream may have an instance for each family of LLM models. Use the instance for calls that name no
+    // model.
     let selection = Selection { tenant, family: selector.by_model.then(|| NO_FAMILY.to_owned()) };
     let name = selection.name(upstream.resource());
     if let Some(instance) = instances.find(&name) {
         // Later reads must not share the response of a read that began before this change.
         instance.flights.record_write();
     }
-    // Invalidate as for a write to these records. `ids` serves both as the records' ids and as their spelling in that write.
+    // Invalidate as for a write to these records. `ids` serves both as the records' ids and as their spelling
+    // in that write.
     let invalidation =
         Invalidation { prefixes: prefix::invalidated_by_write(Some(ids), ids), ..Invalidation::default() };
     Ok(invalidation.send(upstream, &name, READ_TIMEOUT).await?.invalidated)

@@ -1,5 +1,5 @@
-//! Coalesces identical calls that are in flight at the same time. The first call is the leader and goes to the vendor. The other
-//! calls are followers, and get a copy of its response.
+//! Coalesces identical calls that are in flight at the same time. The first call is the leader and goes to
+//! the vendor. The other calls are followers, and get a copy of its response.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -10,8 +10,8 @@ use super::{Hash, StoredResponse};
 
 /// Tolerance for comparing the deadlines of two identical calls.
 ///
-/// A call normally waits for an identical call only if that call's deadline is not later than its own. Without this tolerance,
-/// two calls that arrive together on different threads might not be merged.
+/// A call normally waits for an identical call only if that call's deadline is not later than its own.
+/// Without this tolerance, two calls that arrive together on different threads might not be merged.
 const SLACK: Duration = Duration::from_millis(100);
 
 /// How the leader's call has ended, as seen by its followers.
@@ -32,7 +32,8 @@ type Outcome = Option<FlightEnd>;
 pub struct Flights(Mutex<HashMap<Hash, Flight>>);
 
 struct Flight {
-    /// The deadline of the call that is being sent to the vendor. Other identical calls wait for that call's response.
+    /// The deadline of the call that is being sent to the vendor. Other identical calls wait for that call's
+    /// response.
     deadline: Instant,
     outcome: watch::Sender<Outcome>,
 }
@@ -43,7 +44,8 @@ pub enum FlightRole {
     Follower(Follower),
 }
 
-/// Held by the call that goes to the vendor. Dropping it without `publish` wakes the followers with `Cancelled`.
+/// Held by the call that goes to the vendor. Dropping it without `publish` wakes the followers with
+/// `Cancelled`.
 pub struct Leader {
     flights: Arc<Flights>,
     key: Hash,
@@ -53,10 +55,12 @@ pub struct Leader {
 pub struct Follower(watch::Receiver<Outcome>);
 
 impl Flights {
-    /// Decides whether a call goes to the vendor (as *leader*), or waits for the response to an identical call (as *follower*).
+    /// Decides whether a call goes to the vendor (as *leader*), or waits for the response to an identical
+    /// call (as *follower*).
     ///
-    /// The call becomes a leader if no identical call is in flight, or if the current leader has a later deadline. It also
-    /// replaces a leader that is past its deadline, because that leader may be stuck at the vendor.
+    /// The call becomes a leader if no identical call is in flight, or if the current leader has a later
+    /// deadline. It also replaces a leader that is past its deadline, because that leader may be stuck at the
+    /// vendor.
     pub fn join(self: &Arc<Flights>, key: Hash, deadline: Instant) -> FlightRole {
         let mut flights = self.0.lock();
         let is_worth_following =
@@ -69,8 +73,8 @@ impl Flights {
         FlightRole::Leader(Leader { flights: self.clone(), key, outcome })
     }
 
-    /// Forgets all reads in flight after a call has changed the vendor's data, so that no later read gets a response from before
-    /// that change.
+    /// Forgets all reads in flight after a call has changed the vendor's data, so that no later read gets a
+    /// response from before that change.
     pub fn record_write(&self) {
         *self.0.lock() = HashMap::new();
     }
@@ -81,7 +85,8 @@ impl Leader {
         self.outcome.receiver_count() > 0
     }
 
-    /// Ends the flight, and passes the response to the followers. Calls `response` only if there is a follower.
+    /// Ends the flight, and passes the response to the followers. Calls `response` only if there is a
+    /// follower.
     pub fn publish(self, response: impl FnOnce() -> Option<StoredResponse>) {
         let outcome = self.outcome.clone();
         // Unregister the flight first, so that no follower can join after the count below.

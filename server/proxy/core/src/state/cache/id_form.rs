@@ -1,7 +1,9 @@
-//! Classifies record ids by their format (*form*), so that the cache can tell whether two ids may mean the same vendor record.
+//! Classifies record ids by their format (*form*), so that the cache can tell whether two ids may mean the
+//! same vendor record.
 //!
-//! The proxy assumes that a record has at most one id of each form. So `42` and `43` are different records, but `42`, `42.json`
-//! and `ERP-7` may all be the same record. A name that is no id, such as an email address or `update_many`, may mean any record.
+//! The proxy assumes that a record has at most one id of each form. So `42` and `43` are different records,
+//! but `42`, `42.json` and `ERP-7` may all be the same record. A name that is no id, such as an email address
+//! or `update_many`, may mean any record.
 
 /// The minimum length of a `Long` id. Codes of this length are assumed to be machine-generated.
 const LONG_BYTES_MIN: usize = 14;
@@ -41,8 +43,9 @@ impl IdForm {
         }
     }
 
-    /// The cache key prefix that is invalidated by every write that uses an id of this form. No response is cached under it. The
-    /// proxy only reads the prefix's version, to learn whether such a write has happened.
+    /// The cache key prefix that is invalidated by every write that uses an id of this form. No response is
+    /// cached under it. The proxy only reads the prefix's version, to learn whether such a write has
+    /// happened.
     pub fn prefix(self) -> &'static str {
         match self {
             IdForm::Number => "form/number/",

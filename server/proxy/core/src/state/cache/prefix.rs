@@ -1,6 +1,7 @@
 //! The prefixes of cache keys. A write or a webhook invalidates responses by prefix.
 //!
-//! `records` are the ids of the vendor's records, such as contacts, that a request is about. `None` means that they are unknown.
+//! `records` are the ids of the vendor's records, such as contacts, that a request is about. `None` means
+//! that they are unknown.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,8 @@ use crate::parts::hex;
 /// The cache key prefix for responses that are not about a single vendor record: lists, searches and queries.
 const LISTS: &str = "http/-/";
 
-/// The prefix for reads that the vendor charges for. They return the vendor's own data, so the user's writes do not invalidate
-/// them.
+/// The prefix for reads that the vendor charges for. They return the vendor's own data, so the user's writes
+/// do not invalidate them.
 pub const PAID_LOOKUPS: &str = "lookup/";
 
 /// The prefix of all cache keys except those of paid lookups.
@@ -27,8 +28,8 @@ const SALESFORCE_SHORT_ID_LEN: usize = 15;
 
 /// The prefix for responses at one path: `http/<record>/<path hash>/`.
 ///
-/// The vendor's record, such as a contact, comes first, so that one prefix invalidates all responses about it. Proxies of version
-/// 0.3.0 use the same prefixes.
+/// The vendor's record, such as a contact, comes first, so that one prefix invalidates all responses about
+/// it. Proxies of version 0.3.0 use the same prefixes.
 pub fn of_path(records: Option<&[String]>, path: &str) -> String {
     let prefix = match records {
         Some([id]) => of_record(id),
@@ -37,15 +38,17 @@ pub fn of_path(records: Option<&[String]>, path: &str) -> String {
     format!("{prefix}{}/", short_hash(path.trim_end_matches('/')))
 }
 
-/// The cache key prefixes to invalidate when the vendor's `records` change: each record's prefix, and the prefix of all lists and
-/// searches. If the records are unknown or too many, returns the prefix of all cache keys.
+/// The cache key prefixes to invalidate when the vendor's `records` change: each record's prefix, and the
+/// prefix of all lists and searches. If the records are unknown or too many, returns the prefix of all cache
+/// keys.
 ///
-/// `names` are the ids as the request spelled them. One record may have ids in several [formats](IdForm), such as `42` and
-/// `ERP-7`, so a prefix for each name's format is included too, to record that such a write has happened. If a name does
-/// not look like an id, such as `update_many`, the records count as unknown.
+/// `names` are the ids as the request spelled them. One record may have ids in several [formats](IdForm),
+/// such as `42` and `ERP-7`, so a prefix for each name's format is included too, to record that such a write
+/// has happened. If a name does not look like an id, such as `update_many`, the records count as unknown.
 ///
-/// The result is sorted, which puts a record's prefix last. The cluster replies with the cache version of the last prefix, and
-/// the setting `skip_repeats`, which skips a write that equals the last write to its record, needs the record's version.
+/// The result is sorted, which puts a record's prefix last. The cluster replies with the cache version of the
+/// last prefix, and the setting `skip_repeats`, which skips a write that equals the last write to its record,
+/// needs the record's version.
 pub fn invalidated_by_write(records: Option<&[String]>, names: &[String]) -> Vec<String> {
     let forms: Option<Vec<_>> = names.iter().map(|name| IdForm::of(name)).collect();
     let Some(records) = records else { return vec![ALL.to_owned()] };
@@ -61,8 +64,8 @@ pub fn is_same_record(id: &str, other: &str) -> bool {
     of_record(id).eq_ignore_ascii_case(&of_record(other))
 }
 
-/// The cache key prefix for responses about one vendor record. All spellings of its id get the same prefix. A collision between
-/// two ids only causes cache misses.
+/// The cache key prefix for responses about one vendor record. All spellings of its id get the same prefix. A
+/// collision between two ids only causes cache misses.
 fn of_record(id: &str) -> String {
     let name = if !is_id(id) {
         short_hash(&id.to_lowercase())

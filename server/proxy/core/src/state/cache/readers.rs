@@ -4,13 +4,13 @@ use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tollgate_runtime::clock::BootInstant;
 
-/// Tracks whether any proxy caches a resource's responses. While no proxy does, calls that change the vendor's data need not be
-/// reported to the cluster.
+/// Tracks whether any proxy caches a resource's responses. While no proxy does, calls that change the
+/// vendor's data need not be reported to the cluster.
 #[derive(Default)]
 pub struct Readers {
     pub presence: Mutex<ReaderPresence>,
-    /// Locked exclusively while one call reports its change to the cluster. Concurrent calls wait, because the reply may say that
-    /// no proxy caches, in which case they need not report.
+    /// Locked exclusively while one call reports its change to the cluster. Concurrent calls wait, because
+    /// the reply may say that no proxy caches, in which case they need not report.
     pub first_report: RwLock<()>,
 }
 

@@ -8,8 +8,8 @@ use prost::Message;
 
 use crate::parts::body::Buffered;
 
-/// A vendor's response, serialized for the cache or for identical calls. An empty (default) value signals that the response
-/// cannot be shared.
+/// A vendor's response, serialized for the cache or for identical calls. An empty (default) value signals
+/// that the response cannot be shared.
 #[derive(Clone, Message)]
 pub struct StoredResponse {
     #[prost(uint32, tag = "1")]
@@ -18,17 +18,19 @@ pub struct StoredResponse {
     pub headers: Vec<Header>,
     #[prost(bytes = "bytes", tag = "3")]
     pub body: Bytes,
-    /// A hash of the original call and its credentials. Unless it is empty, only callers with the same credentials may receive
-    /// this response, even if the route shares responses between callers.
+    /// A hash of the original call and its credentials. Unless it is empty, only callers with the same
+    /// credentials may receive this response, even if the route shares responses between callers.
     #[prost(bytes = "vec", tag = "4")]
     pub owner: Vec<u8>,
     /// The response was fetched with a credential, so callers without any credential must not receive it.
     #[prost(bool, tag = "5")]
     pub needs_credential: bool,
-    /// Whether the body has links to rewrite. This is stored because a large body streams from disk and cannot be searched first.
+    /// Whether the body has links to rewrite. This is stored because a large body streams from disk and
+    /// cannot be searched first.
     #[prost(bool, tag = "6")]
     pub has_links: bool,
-    /// The response says that the vendor found nothing. It is then cached for at most the route's `cache_misses` time.
+    /// The response says that the vendor found nothing. It is then cached for at most the route's
+    /// `cache_misses` time.
     #[prost(bool, tag = "7")]
     pub is_miss: bool,
 }

@@ -1,5 +1,5 @@
-//! Estimates what calls cost, in LLM tokens, points or credits. A call's permit reserves the estimate, and the real cost from
-//! the vendor's response later replaces it.
+//! Estimates what calls cost, in LLM tokens, points or credits. A call's permit reserves the estimate, and
+//! the real cost from the vendor's response later replaces it.
 
 mod prompts;
 mod queries;

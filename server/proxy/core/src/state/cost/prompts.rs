@@ -1,10 +1,12 @@
 //! Estimates the LLM tokens to reserve for a call, from what similar calls have used.
 //!
-//! Input tokens are estimated from the prompt's size, using the median tokens per size of similar recent prompts. Those prompts
-//! may have been cheap because the vendor had cached them, so the estimate is never below this prompt's uncached part.
-//! A prompt's *size* is a rough count of its tokens, from the length of its text and from its other inputs.
+//! Input tokens are estimated from the prompt's size, using the median tokens per size of similar recent
+//! prompts. Those prompts may have been cheap because the vendor had cached them, so the estimate is never
+//! below this prompt's uncached part. A prompt's *size* is a rough count of its tokens, from the length of
+//! its text and from its other inputs.
 //!
-//! Output tokens are estimated as the 90th percentile of the outputs of similar calls, weighted by their size.
+//! Output tokens are estimated as the 90th percentile of the outputs of similar calls, weighted by their
+//! size.
 
 use std::{
     collections::VecDeque,
@@ -34,14 +36,16 @@ const BLOCKS_KEPT: NonZeroUsize = NonZeroUsize::new(100_000).expect("it is not 0
 /// A vendor's cache keeps a prompt for at least this long after its last use.
 const CACHED_FOR: Duration = Duration::from_secs(300);
 
-/// The input is estimated from this many prompts. Their median ignores two outliers, such as the call that filled a cache.
+/// The input is estimated from this many prompts. Their median ignores two outliers, such as the call that
+/// filled a cache.
 const NEIGHBOURS: usize = 5;
 
-/// Prompts whose sizes differ by more than this factor are not similar. A fixed overhead would distort the ratio of the smaller.
+/// Prompts whose sizes differ by more than this factor are not similar. A fixed overhead would distort the
+/// ratio of the smaller.
 const SIZE_FACTOR_MAX: u64 = 4;
 
-/// A call's resource, operation, consumer and path. Calls that agree in all of them are expected to produce a similar amount of
-/// output.
+/// A call's resource, operation, consumer and path. Calls that agree in all of them are expected to produce a
+/// similar amount of output.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct CallKind {
     resource: String,
@@ -79,11 +83,14 @@ struct History {
     outputs: LruCache<CallKind, VecDeque<u64>>,
     /// The size and the input tokens of recent prompts, newest first.
     inputs: LruCache<InputKey, VecDeque<InputSample>>,
-    /// The total tokens of recent responses, by response id. They count as input of a prompt that continues that conversation.
+    /// The total tokens of recent responses, by response id. They count as input of a prompt that continues
+    /// that conversation.
     responses: LruCache<String, u64>,
-    /// When each block (section) of a prompt was last sent, by its hash. Recent blocks are assumed to be in the vendor's cache.
+    /// When each block (section) of a prompt was last sent, by its hash. Recent blocks are assumed to be in
+    /// the vendor's cache.
     blocks_sent_at: LruCache<u64, BootInstant>,
-    /// The calls that the vendor still runs in the background. Maps the response's id to the unreleased permit's id and the call.
+    /// The calls that the vendor still runs in the background. Maps the response's id to the unreleased
+    /// permit's id and the call.
     background: LruCache<String, (String, LlmCall)>,
 }
 
@@ -100,8 +107,8 @@ impl Default for Prompts {
 }
 
 impl Prompts {
-    /// Collects the facts about a call that `estimate` needs. `counts_max_output` says that the vendor counts the requested
-    /// maximum output against its limit, even if the model writes less.
+    /// Collects the facts about a call that `estimate` needs. `counts_max_output` says that the vendor counts
+    /// the requested maximum output against its limit, even if the model writes less.
     pub fn describe(
         &self,
         form: Arc<UsageForm>,
@@ -123,7 +130,8 @@ impl Prompts {
             consumer: labels.consumer.clone(),
             path: path.chars().take(PATH_CHARS_KEPT).collect(),
         };
-        // Mix the resource's name into the block hashes, because each tenant and model has its own cache at the vendor.
+        // Mix the resource's name into the block hashes, because each tenant and model has its own cache at
+        // the vendor.
         let resource_hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(resource);
         for (block, _) in &mut prompt.blocks {
             *block ^= resource_hash;
@@ -149,8 +157,8 @@ impl Prompts {
         }
     }
 
-    /// Records the input tokens of a call. A stream may state them at its start and again at its end. `earlier` is then the first
-    /// figure, whose sample is replaced.
+    /// Records the input tokens of a call. A stream may state them at its start and again at its end.
+    /// `earlier` is then the first figure, whose sample is replaced.
     pub fn learn_input(&self, call: &LlmCall, input: u64, earlier: Option<u64>) {
         let mut history = self.0.lock();
         let size = call.prompt.size();
@@ -167,7 +175,8 @@ impl Prompts {
         }
     }
 
-    /// Records a call's output tokens. If later prompts can continue the response by its id, also records its total.
+    /// Records a call's output tokens. If later prompts can continue the response by its id, also records its
+    /// total.
     pub fn learn_output(&self, call: &LlmCall, tokens: Tokens, response_id: Option<String>) {
         let mut history = self.0.lock();
         remember(history.outputs.get_or_insert_mut(call.kind.clone(), VecDeque::new), tokens.output);
@@ -182,7 +191,8 @@ impl Prompts {
         self.0.lock().background.put(response_id, (permit_id, call));
     }
 
-    /// The permit's id and the description of the background call that has this response. Each is returned only once.
+    /// The permit's id and the description of the background call that has this response. Each is returned
+    /// only once.
     pub fn take_background(&self, response_id: &str) -> Option<(String, LlmCall)> {
         self.0.lock().background.pop(response_id)
     }
@@ -209,8 +219,8 @@ fn remember<T>(samples: &mut VecDeque<T>, newest: T) {
 
 /// Returns the smallest output size such that calls up to that size produced 90% of all tokens in `samples`.
 ///
-/// Calls with long outputs run for longer, so they make up most of the calls in flight. An unweighted percentile would reserve
-/// less than those calls use together, and the vendor would refuse calls.
+/// Calls with long outputs run for longer, so they make up most of the calls in flight. An unweighted
+/// percentile would reserve less than those calls use together, and the vendor would refuse calls.
 fn output_to_reserve(samples: &VecDeque<u64>) -> u64 {
     let mut outputs: Vec<_> = samples.iter().copied().collect();
     outputs.sort_unstable();
@@ -225,10 +235,11 @@ fn output_to_reserve(samples: &VecDeque<u64>) -> u64 {
     OUTPUT_DEFAULT
 }
 
-/// The input tokens to expect for a prompt of this `size`. `None` if none of the prompts in `samples` has a similar size.
+/// The input tokens to expect for a prompt of this `size`. `None` if none of the prompts in `samples` has a
+/// similar size.
 fn estimate_input(size: u64, samples: &VecDeque<InputSample>) -> Option<u64> {
-    // The distance is the ratio of the larger size to the smaller, in whole quarters. Nearly equal sizes then tie, and the stable
-    // sort puts the newest of them first.
+    // The distance is the ratio of the larger size to the smaller, in whole quarters. Nearly equal sizes then
+    // tie, and the stable sort puts the newest of them first.
     const QUARTERS: u64 = 4;
     let distance =
         |other_size: u64| size.max(other_size).saturating_mul(QUARTERS) / size.min(other_size).max(1);
@@ -251,8 +262,8 @@ mod tests {
 
     #[test]
     fn the_input_estimate_is_the_median_of_prompts_with_a_similar_size() {
-        // Samples are (size, tokens). Large prompts use 1 token per 50 units, apart from one outlier. The small prompt uses 30
-        // per unit.
+        // Samples are (size, tokens). Large prompts use 1 token per 50 units, apart from one outlier. The
+        // small prompt uses 30 per unit.
         let samples = VecDeque::from(
             [(1_000, 20), (1_000, 20), (1_000, 150_000), (10, 300), (1_100, 22)]
                 .map(|(size, tokens)| InputSample { size, tokens }),

@@ -1,8 +1,8 @@
-//! Estimates the cost of GraphQL queries in the vendor's points. A response states how many points its query required. Later
-//! queries of the same *shape* (the same fields and page sizes) reserve that many points.
+//! Estimates the cost of GraphQL queries in the vendor's points. A response states how many points its query
+//! required. Later queries of the same *shape* (the same fields and page sizes) reserve that many points.
 //!
-//! A query of an unknown shape reserves the route's cost, which is the most that any query needs. A few such reservations would
-//! fill the limit, so only one such query, the *probe*, is in flight at a time.
+//! A query of an unknown shape reserves the route's cost, which is the most that any query needs. A few such
+//! reservations would fill the limit, so only one such query, the *probe*, is in flight at a time.
 
 use std::{
     collections::VecDeque,
@@ -60,7 +60,8 @@ impl Queries {
         self.costs.lock().get(&shape)?.iter().max().copied()
     }
 
-    /// Waits until this call may run as the probe. Returns `None` if another call learns the cost of `shape` first.
+    /// Waits until this call may run as the probe. Returns `None` if another call learns the cost of `shape`
+    /// first.
     pub async fn turn_to_probe(&self, shape: QueryShape) -> Option<Probe> {
         let known = async {
             loop {
@@ -92,7 +93,8 @@ impl QueryShape {
             match (name.as_str(), value) {
                 ("query", Value::String(query)) => hash_query(query, &mut hash),
                 ("variables", Value::Object(variables)) => {
-                    // Only page sizes, flags (which can include fields) and the lengths of lists affect the cost.
+                    // Only page sizes, flags (which can include fields) and the lengths of lists affect the
+                    // cost.
                     for value in variables.values() {
                         let page_size = value.as_u64().filter(|number| *number <= PAGE_SIZE_MAX);
                         (page_size, value.as_bool(), value.as_array().map(Vec::len)).hash(&mut hash);
@@ -108,7 +110,8 @@ impl QueryShape {
 
 /// Hashes a query without the contents of its strings, and without its numbers, unless they are page sizes.
 fn hash_query(query: &str, hash: &mut impl Hasher) {
-    // Remove escaped backslashes and quotes. After splitting at the remaining quotes, every second piece is outside a string.
+    // Remove escaped backslashes and quotes. After splitting at the remaining quotes, every second piece is
+    // outside a string.
     let query = query.replace("\\\\", "").replace("\\\"", "");
     let mut previous = "";
     for outside_strings in query.split('"').step_by(2) {

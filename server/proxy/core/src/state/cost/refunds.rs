@@ -1,7 +1,7 @@
 //! Tracks the calls in flight that may cost less than they have reserved, and so may get a refund.
 //!
-//! The cluster's denials assume that every reservation will be spent. So while a refund is possible, a denied call asks again
-//! instead of failing at once.
+//! The cluster's denials assume that every reservation will be spent. So while a refund is possible, a denied
+//! call asks again instead of failing at once.
 
 use std::{sync::Arc, time::Duration};
 

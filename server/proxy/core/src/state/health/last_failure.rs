@@ -1,5 +1,5 @@
-//! Tracks the latest failure that points to a problem with the vendor, the cluster or the configuration, rather than with one
-//! call.
+//! Tracks the latest failure that points to a problem with the vendor, the cluster or the configuration,
+//! rather than with one call.
 //!
 //! The failure is kept as a `Refusal`, the proxy's own error type, even if it came from a vendor's response.
 
@@ -14,7 +14,8 @@ use tracing::warn;
 use super::Failure;
 use crate::parts::{reason::Reason, refusal::Refusal};
 
-/// How long a failure makes the upstream unhealthy. Without further calls, the proxy cannot know whether the problem persists.
+/// How long a failure makes the upstream unhealthy. Without further calls, the proxy cannot know whether the
+/// problem persists.
 const COUNTS_FOR: Duration = Duration::from_secs(300);
 
 /// A caller that disconnects sooner than this is not evidence that the vendor hangs.
@@ -28,20 +29,23 @@ pub struct LastFailure(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The last failure that made the upstream unhealthy. It stays after a success, so that a quick relapse is not logged again.
+    /// The last failure that made the upstream unhealthy. It stays after a success, so that a quick relapse
+    /// is not logged again.
     last: Option<(BootInstant, Refusal)>,
     /// Consecutive failures since the last successful call.
     in_a_row: u32,
 }
 
 impl LastFailure {
-    /// Records a failed call. After enough consecutive failures, logs the error and makes `current` return it.
+    /// Records a failed call. After enough consecutive failures, logs the error and makes `current` return
+    /// it.
     pub fn record(&self, resource: &str, refusal: &Refusal) {
         let Some(threshold) = failures_until_unhealthy(refusal.reason) else { return };
         let mut state = self.0.lock();
         state.in_a_row = state.in_a_row.saturating_add(1);
         if state.in_a_row < threshold {
-            // `in_a_row` is above 0 again, so `current` would otherwise return a failure from before the last success.
+            // `in_a_row` is above 0 again, so `current` would otherwise return a failure from before the last
+            // success.
             state.last = None;
             return;
         }
@@ -55,8 +59,8 @@ impl LastFailure {
         }
     }
 
-    /// Records the vendor's response. A rejected credential or a vendor error counts as a failure. Any other response clears the
-    /// current failure.
+    /// Records the vendor's response. A rejected credential or a vendor error counts as a failure. Any other
+    /// response clears the current failure.
     pub fn vendor_answered(&self, resource: &str, status: StatusCode, cause: Cause) {
         let (reason, hint) = match Failure::Status(status, cause).problem() {
             Some(reason @ Reason::CredentialRejected) => {
@@ -75,7 +79,8 @@ impl LastFailure {
         );
     }
 
-    /// Records that a caller disconnected while it waited for the vendor's response. `elapsed` is how long it had waited.
+    /// Records that a caller disconnected while it waited for the vendor's response. `elapsed` is how long it
+    /// had waited.
     pub fn caller_gave_up(&self, resource: &str, elapsed: Duration) {
         if elapsed >= HANGS_AFTER {
             let message = format!(
@@ -104,14 +109,15 @@ impl LastFailure {
     }
 }
 
-/// How many failures in a row make the upstream unhealthy. `None` for a reason that does not count, such as a rate limit.
+/// How many failures in a row make the upstream unhealthy. `None` for a reason that does not count, such as a
+/// rate limit.
 fn failures_until_unhealthy(reason: Reason) -> Option<u32> {
     match reason {
         Reason::VendorUnreachable | Reason::ClusterUnavailable | Reason::Misconfigured | Reason::TooLate => {
             Some(1)
         }
-        // These reasons indicate a problem only after three failures in a row. A single failure may be caused by a slow
-        // query, a broken record, or one caller's own credential.
+        // These reasons indicate a problem only after three failures in a row. A single failure may be caused
+        // by a slow query, a broken record, or one caller's own credential.
         Reason::VendorTimeout
         | Reason::VendorFailed
         | Reason::VendorHangs

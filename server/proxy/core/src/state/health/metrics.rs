@@ -1,5 +1,5 @@
-//! The proxy's metrics. Their label values are only resource names, statuses and fixed strings, so callers cannot create
-//! arbitrary time series.
+//! The proxy's metrics. Their label values are only resource names, statuses and fixed strings, so callers
+//! cannot create arbitrary time series.
 
 use std::{
     collections::BTreeSet,
@@ -57,7 +57,8 @@ impl StatusClass {
     }
 }
 
-/// The number of variants of `Source`, which says where a response comes from, such as the vendor or the cache.
+/// The number of variants of `Source`, which says where a response comes from, such as the vendor or the
+/// cache.
 const SOURCES: usize = 6;
 
 type ByResource<M> = Family<ResourceLabel, M, fn() -> M>;
@@ -86,8 +87,8 @@ pub struct Counts {
     pub name: Arc<str>,
     calls: Calls,
     failures: Failures,
-    /// Cached handles to the time series of the `calls` counter, by response source (such as vendor or cache) and status class.
-    /// Each series is created on first use.
+    /// Cached handles to the time series of the `calls` counter, by response source (such as vendor or cache)
+    /// and status class. Each series is created on first use.
     series: [[OnceLock<Counter>; StatusClass::COUNT]; SOURCES],
     rejected_records: Counter,
     pub recent: RecentCalls,
@@ -165,7 +166,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the gauges of each resource from its waiting calls and health. Removes those of resources that are no longer served.
+    /// Sets the gauges of each resource from its waiting calls and health. Removes those of resources that
+    /// are no longer served.
     pub fn set_gauges(&self, resources: impl Iterator<Item = (String, Backlog, bool)>) {
         let mut previous = self.with_gauges.lock();
         let mut current = BTreeSet::new();
@@ -220,7 +222,8 @@ impl Counts {
                 .get_or_create_owned(&(resource, [("source", source.name()), ("status", class.label())]))
         });
         counter.inc();
-        // Leave a call that was only stored out of the recent calls. It is counted later, when it is sent to the vendor.
+        // Leave a call that was only stored out of the recent calls. It is counted later, when it is sent to
+        // the vendor.
         if source != Source::Store {
             let reuses_response = matches!(source, Source::Cache | Source::Coalesced | Source::Skipped);
             self.recent.count(reuses_response);

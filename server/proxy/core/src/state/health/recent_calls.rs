@@ -1,4 +1,5 @@
-//! Counts an upstream's calls and failures over the last minute, for the health check and the status reports to the cluster.
+//! Counts an upstream's calls and failures over the last minute, for the health check and the status reports
+//! to the cluster.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,8 +18,9 @@ use crate::parts::{reason::Reason, refusal::Refusal};
 
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// An upstream is unhealthy if at least this many recent calls have failed, and they are at least `1 / FAILING_ONE_IN` of all
-/// recent calls. Failures that are specific to a call, such as a 404, do not count.
+/// An upstream is unhealthy if at least this many recent calls have failed, and they are at least
+/// `1 / FAILING_ONE_IN` of all recent calls. Failures that are specific to a call, such as a 404, do not
+/// count.
 const FAILING_MIN: u64 = 10;
 const FAILING_ONE_IN: u64 = 4;
 
@@ -28,10 +30,11 @@ const CAUSES_MAX: usize = 32;
 /// How a call has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
-    /// The caller got this status from the vendor. `Cause` says what the proxy blames, such as a limit or the credential.
+    /// The caller got this status from the vendor. `Cause` says what the proxy blames, such as a limit or the
+    /// credential.
     Status(StatusCode, Cause),
-    /// The proxy responded with a [`Refusal`]. `reason` is the code that the caller saw, such as `RateLimited`. `cause` is the
-    /// code for operators, which can be more exact, such as `BudgetReached`.
+    /// The proxy responded with a [`Refusal`]. `reason` is the code that the caller saw, such as
+    /// `RateLimited`. `cause` is the code for operators, which can be more exact, such as `BudgetReached`.
     Refused { status: StatusCode, reason: Reason, cause: Reason },
     /// The caller disconnected before it had a response, or while the vendor's body was stalled.
     HungUp,
@@ -41,12 +44,13 @@ pub enum Failure {
 
 #[derive(Default)]
 pub struct RecentCalls {
-    /// The number of calls since the proxy's last status report to the cluster. `cached` counts those that were served from the
-    /// cache or by an identical call.
+    /// The number of calls since the proxy's last status report to the cluster. `cached` counts those that
+    /// were served from the cache or by an identical call.
     calls: AtomicU64,
     cached: AtomicU64,
     failures: Mutex<BTreeMap<Failure, u64>>,
-    /// The counts of recent reporting periods, oldest first. A period is the time between two status reports to the cluster.
+    /// The counts of recent reporting periods, oldest first. A period is the time between two status reports
+    /// to the cluster.
     periods: Mutex<VecDeque<Period>>,
     /// See [`RecentCalls::awaits_success`].
     awaits_success: AtomicBool,
@@ -76,8 +80,8 @@ impl Failure {
         }
     }
 
-    /// The reason code with which the upstream is reported as unhealthy if many calls fail in this way. `None` if the failure is
-    /// specific to the call, such as a 404.
+    /// The reason code with which the upstream is reported as unhealthy if many calls fail in this way.
+    /// `None` if the failure is specific to the call, such as a 404.
     pub fn problem(self) -> Option<Reason> {
         match self {
             Failure::HungUp => Some(Reason::CallersGiveUp),
@@ -106,8 +110,8 @@ impl RecentCalls {
         *self.failures.lock().entry(failure).or_default() += 1;
     }
 
-    /// Starts a new period for the proxy's status reports. Returns the number of calls in the period that ended, and how many of
-    /// them were served from the cache or by an identical call.
+    /// Starts a new period for the proxy's status reports. Returns the number of calls in the period that
+    /// ended, and how many of them were served from the cache or by an identical call.
     pub fn end_period(&self) -> (u64, u64) {
         let failures = std::mem::take(&mut *self.failures.lock());
         let cached = self.cached.swap(0, Relaxed);
@@ -132,7 +136,8 @@ impl RecentCalls {
         by_label(failures.into_iter()).into_iter().take(CAUSES_MAX).collect()
     }
 
-    /// If enough recent calls have failed to make the upstream unhealthy, returns an error that names the most frequent cause.
+    /// If enough recent calls have failed to make the upstream unhealthy, returns an error that names the
+    /// most frequent cause.
     pub fn problem(&self) -> Option<Refusal> {
         let (calls, mut failures) = self.totals();
         failures.retain(|failure, _| failure.problem().is_some());
@@ -154,7 +159,8 @@ impl RecentCalls {
         Some(Refusal { cause, ..Refusal::unavailable(reason, message) })
     }
 
-    /// Whether calls have failed and no vendor call has succeeded since. Unlike `problem`, this does not expire after a minute.
+    /// Whether calls have failed and no vendor call has succeeded since. Unlike `problem`, this does not
+    /// expire after a minute.
     pub fn awaits_success(&self) -> bool {
         self.awaits_success.load(Relaxed)
     }
@@ -241,7 +247,8 @@ mod tests {
         // The counts accumulate. 9 failures are too few, and 404s do not count.
         assert_eq!(problem_after(9, 503), None);
         assert_eq!(problem_after(30, 404), None);
-        // The 401 makes it 10 of 40 calls, which meets both thresholds. The most frequent failure gives the reason.
+        // The 401 makes it 10 of 40 calls, which meets both thresholds. The most frequent failure gives the
+        // reason.
         assert_eq!(problem_after(1, 401), Some(Reason::VendorErrors));
         // One more success brings the share below a quarter.
         assert_eq!(problem_after(1, 200), None);

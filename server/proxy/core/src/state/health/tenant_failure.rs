@@ -1,4 +1,5 @@
-//! Tracks the tenants that have no vendor credential or get no OAuth access token, for the proxy's status reports.
+//! Tracks the tenants that have no vendor credential or get no OAuth access token, for the proxy's status
+//! reports.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -7,7 +8,8 @@ use tollgate_runtime::clock::BootInstant;
 
 use crate::{config::Tenant, parts::reason::Reason};
 
-/// A tenant is reported only after this many refused calls, because fewer calls may just have a mistyped tenant name.
+/// A tenant is reported only after this many refused calls, because fewer calls may just have a mistyped
+/// tenant name.
 const REFUSED_CALLS_MIN: u64 = 3;
 
 /// A tenant is forgotten this long after its last refused call.
@@ -19,13 +21,15 @@ const REFUSED_TENANTS_MAX: usize = 500;
 /// Why a tenant's calls cannot be authenticated at the vendor.
 #[derive(Clone)]
 pub struct TenantFailure {
-    /// The tenant as it was at the failure. If it has been connected again or removed since, the failure is outdated.
+    /// The tenant as it was at the failure. If it has been connected again or removed since, the failure is
+    /// outdated.
     pub tenant: Arc<Tenant>,
     pub cause: Reason,
     pub message: String,
 }
 
-/// The tenants whose calls the proxy has refused because they have no credential, by resource name, such as `hubspot/4711`.
+/// The tenants whose calls the proxy has refused because they have no credential, by resource name, such as
+/// `hubspot/4711`.
 #[derive(Default)]
 pub struct RefusedTenants(Mutex<BTreeMap<String, RefusedCalls>>);
 

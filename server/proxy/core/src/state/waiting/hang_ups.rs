@@ -1,8 +1,8 @@
 //! Infers each caller's timeout from how long its calls wait before they hang up (disconnect).
 //!
-//! Several calls that hang up after the same duration suggest a timeout. If they hang up at the same moment, their process may have
-//! been stopped instead. So only hang-ups at different moments *confirm* a timeout, and the confirmation expires. A call that stays
-//! connected for longer than the timeout disproves it.
+//! Several calls that hang up after the same duration suggest a timeout. If they hang up at the same moment,
+//! their process may have been stopped instead. So only hang-ups at different moments *confirm* a timeout,
+//! and the confirmation expires. A call that stays connected for longer than the timeout disproves it.
 
 use std::{
     collections::VecDeque,
@@ -19,18 +19,19 @@ use tollgate_runtime::clock::BootInstant;
 /// A hang-up sooner than this is treated as a cancellation, not as a timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
-/// A caller's timeout is inferred once this many of its calls have disconnected after a similar wait. They must also be at least
-/// half of its recent disconnects.
+/// A caller's timeout is inferred once this many of its calls have disconnected after a similar wait. They
+/// must also be at least half of its recent disconnects.
 const SIMILAR_MIN: usize = 3;
 
 /// How many of a caller's disconnects are remembered.
 const RECENT_MAX: usize = 16;
 
-/// Two disconnects at least this far apart confirm a caller's inferred timeout, because a single event such as a stopped process
-/// cannot explain both.
+/// Two disconnects at least this far apart confirm a caller's inferred timeout, because a single event such
+/// as a stopped process cannot explain both.
 const CONFIRMING_GAP: Duration = Duration::from_millis(500);
 
-/// How long after a caller's last disconnect its inferred timeout counts as confirmed, and how long it is remembered at all.
+/// How long after a caller's last disconnect its inferred timeout counts as confirmed, and how long it is
+/// remembered at all.
 const CONFIRMED_FOR: Duration = Duration::from_secs(60);
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
@@ -48,7 +49,8 @@ struct CallerHistory {
     /// The recent calls on which the caller disconnected before it had a response, oldest first.
     recent: VecDeque<HangUp>,
     estimate: Option<TimeoutEstimate>,
-    /// Wakes the caller's waiting calls when the timeout that the proxy has inferred for the caller becomes shorter.
+    /// Wakes the caller's waiting calls when the timeout that the proxy has inferred for the caller becomes
+    /// shorter.
     shortened: watch::Sender<()>,
 }
 
@@ -81,7 +83,8 @@ impl Default for HangUps {
 }
 
 impl HangUps {
-    /// Records that a caller disconnected before it had a response. `after` is the time since its call arrived.
+    /// Records that a caller disconnected before it had a response. `after` is the time since its call
+    /// arrived.
     pub fn hung_up(&self, caller: Caller, after: Duration) {
         if after < TIMEOUT_MIN {
             return;
@@ -93,8 +96,8 @@ impl HangUps {
         history.infer_timeout(now, after);
     }
 
-    /// Records that a caller is still connected `after` this long. Forgets hang-ups and an inferred timeout that are clearly
-    /// shorter.
+    /// Records that a caller is still connected `after` this long. Forgets hang-ups and an inferred timeout
+    /// that are clearly shorter.
     pub fn record_still_connected(&self, caller: Caller, after: Duration) {
         if after < TIMEOUT_MIN {
             return;
@@ -105,7 +108,8 @@ impl HangUps {
         history.estimate.take_if(|estimate| after >= longest_similar(estimate.timeout));
     }
 
-    /// The caller's timeout as inferred from its disconnects, even if later disconnects have not confirmed it.
+    /// The caller's timeout as inferred from its disconnects, even if later disconnects have not confirmed
+    /// it.
     pub fn timeout(&self, caller: Caller) -> Option<Duration> {
         self.estimate(caller).map(|estimate| estimate.timeout)
     }
@@ -125,7 +129,8 @@ impl HangUps {
         self.estimate(caller).filter(is_confirmed).map(|estimate| estimate.timeout)
     }
 
-    /// Returns a receiver that is notified when a timeout is first inferred for the caller, or becomes shorter.
+    /// Returns a receiver that is notified when a timeout is first inferred for the caller, or becomes
+    /// shorter.
     pub fn changes(&self, caller: Caller) -> watch::Receiver<()> {
         self.0.lock().get_or_insert_mut(caller, CallerHistory::default).shortened.subscribe()
     }
@@ -158,7 +163,8 @@ impl CallerHistory {
         let timeout = similar().map(|hang_up| hang_up.after).fold(after, Duration::min);
         let previous = self.current();
         let are_spread_out = similar().any(|hang_up| now - hang_up.at >= CONFIRMING_GAP);
-        // A burst of hang-ups pushes the older ones out of `recent`. That must not undo the confirmation that they gave.
+        // A burst of hang-ups pushes the older ones out of `recent`. That must not undo the confirmation that
+        // they gave.
         let stays_confirmed = previous
             .is_some_and(|previous| previous.is_confirmed && now - previous.last_hang_up < CONFIRMING_GAP);
         let is_confirmed = are_spread_out || stays_confirmed;
@@ -178,8 +184,8 @@ fn are_similar(one: Duration, other: Duration) -> bool {
     one.max(other) <= longest_similar(one.min(other))
 }
 
-/// Adds a margin to a caller's estimated `timeout`. A disconnect within the result still counts as caused by that timeout. The
-/// margin is needed because requests take varying times to reach the proxy.
+/// Adds a margin to a caller's estimated `timeout`. A disconnect within the result still counts as caused by
+/// that timeout. The margin is needed because requests take varying times to reach the proxy.
 pub fn longest_similar(timeout: Duration) -> Duration {
     timeout + timeout / 20 + Duration::from_millis(200)
 }
@@ -205,7 +211,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_callers_timeout_is_inferred_only_from_three_disconnects_after_similar_waits() {
-        // The first two cases have too few waits. In the third they differ too much, and in the fourth they are too short.
+        // The first two cases have too few waits. In the third they differ too much, and in the fourth they
+        // are too short.
         for millis in [&[5_000][..], &[5_000, 5_000], &[1_000, 3_000, 5_000, 9_000], &[100, 100, 100]] {
             let (hang_ups, caller) = after_hang_ups(millis, CONFIRMING_GAP).await;
             assert_eq!(hang_ups.timeout(caller), None, "{millis:?}");

@@ -1,5 +1,5 @@
-//! What the proxy knows about waiting: the calls that wait, the permits that it has fetched in advance, and how long callers and
-//! the vendor take.
+//! What the proxy knows about waiting: the calls that wait, the permits that it has fetched in advance, and
+//! how long callers and the vendor take.
 
 mod hang_ups;
 mod prefetch_pool;
@@ -21,6 +21,6 @@ pub use self::{
     waiters::{Backlog, Waiters},
 };
 
-/// The minimum timeout for a request to the cluster, even if the caller does not want to wait. It is longer than a leader
-/// failover.
+/// The minimum timeout for a request to the cluster, even if the caller does not want to wait. It is longer
+/// than a leader failover.
 pub const DECISION_TIME: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
-//! Estimates, for each endpoint, how long the vendor takes to send its response headers. Like TCP's retransmission timeout, the
-//! estimate is a moving mean plus four times the moving deviation (RFC 6298).
+//! Estimates, for each endpoint, how long the vendor takes to send its response headers. Like TCP's
+//! retransmission timeout, the estimate is a moving mean plus four times the moving deviation (RFC 6298).
 
 use std::{num::NonZeroUsize, time::Duration};
 
@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 const ENDPOINTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not 0");
 
-/// The time that is added to the vendor's estimated response time, for the proxy's own processing and the network delay to the
-/// caller.
+/// The time that is added to the vendor's estimated response time, for the proxy's own processing and the
+/// network delay to the caller.
 const SLACK: Duration = Duration::from_millis(100);
 
 pub struct ResponseTimes(Mutex<Estimates>);
@@ -33,7 +33,8 @@ impl Default for ResponseTimes {
 }
 
 impl ResponseTimes {
-    /// The time after sending a request to `endpoint` within which nearly all of the vendor's responses reach the caller.
+    /// The time after sending a request to `endpoint` within which nearly all of the vendor's responses reach
+    /// the caller.
     pub fn slowest(&self, endpoint: &str) -> Duration {
         self.estimate(endpoint).map_or(Duration::ZERO, |estimate| estimate.upper_bound()) + SLACK
     }
@@ -48,8 +49,8 @@ impl ResponseTimes {
         estimates.by_endpoint.peek(endpoint).copied().or(estimates.overall)
     }
 
-    /// Records a response time. If it is unusually long, returns its excess over the mean, because the request may have been
-    /// delayed that long in transit.
+    /// Records a response time. If it is unusually long, returns its excess over the mean, because the
+    /// request may have been delayed that long in transit.
     pub fn record(&self, endpoint: &str, took: Duration) -> Option<Duration> {
         let mut estimates = self.0.lock();
         estimates.overall.get_or_insert(Estimate::first(took)).add(took);
@@ -72,8 +73,9 @@ impl Estimate {
 
     /// Adds a measured response time to the moving mean and deviation.
     ///
-    /// An unusually long time is first capped just above the upper estimate. Otherwise one outlier would raise that estimate so
-    /// far that the next outlier looks normal. A lasting slowdown still raises it within a few responses.
+    /// An unusually long time is first capped just above the upper estimate. Otherwise one outlier would
+    /// raise that estimate so far that the next outlier looks normal. A lasting slowdown still raises it
+    /// within a few responses.
     fn add(&mut self, took: Duration) {
         let took = took.min(self.upper_bound() + SLACK);
         // Give the new sample the weights from RFC 6298: 1/4 in the deviation, and 1/8 in the mean.
@@ -95,7 +97,8 @@ mod tests {
             assert_eq!(times.record("GET /", millis(took)), None);
         }
         assert!((millis(240)..millis(400)).contains(&times.slowest("GET /")));
-        // One response of 900 ms is about 780 ms above the mean. An endpoint's first response never counts as delayed.
+        // One response of 900 ms is about 780 ms above the mean. An endpoint's first response never counts as
+        // delayed.
         assert!(times.record("GET /", millis(900)).is_some_and(|delay| delay > millis(750)));
         assert_eq!(times.record("GET /export", millis(9_000)), None);
         // After a few responses of 3 s, that time counts as normal.

@@ -11,8 +11,8 @@ use crate::parts::refusal::Refusal;
 
 /// The most that the proxy adds to a `Retry-After` in order to spread out retries.
 ///
-/// Each rejected call is told to retry a little later than the previous one. Without this cap, a caller that retries in a tight
-/// loop would push everyone's retry time out without bound.
+/// Each rejected call is told to retry a little later than the previous one. Without this cap, a caller that
+/// retries in a tight loop would push everyone's retry time out without bound.
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 
 /// The bounds of the gap between two consecutive retry times.
@@ -21,7 +21,8 @@ const SPACING_MAX: Duration = Duration::from_secs(1);
 
 const CAUSES_MAX: NonZeroUsize = NonZeroUsize::new(1_000).expect("it is not 0");
 
-/// For each cause of rejection, such as an exhausted limit, the time at which the next rejected caller will be told to retry.
+/// For each cause of rejection, such as an exhausted limit, the time at which the next rejected caller will
+/// be told to retry.
 pub struct RetrySchedule(Mutex<LruCache<String, Instant>>);
 
 impl Default for RetrySchedule {
@@ -31,8 +32,9 @@ impl Default for RetrySchedule {
 }
 
 impl RetrySchedule {
-    /// Returns the `Retry-After` for a rejected call, which is at least `earliest`. Calls that are rejected for the same `cause`
-    /// get retry times that are normally `spacing` apart, so that they do not all retry at once. Calls without a cause share one schedule.
+    /// Returns the `Retry-After` for a rejected call, which is at least `earliest`. Calls that are rejected
+    /// for the same `cause` get retry times that are normally `spacing` apart, so that they do not all retry
+    /// at once. Calls without a cause share one schedule.
     pub fn assign(&self, cause: Option<&str>, earliest: Duration, spacing: Duration) -> Duration {
         let now = Instant::now();
 
@@ -44,14 +46,15 @@ impl RetrySchedule {
         let last = first + SPREAD_MAX;
         let mut schedule = self.0.lock();
         let next = schedule.get_or_insert_mut_ref(cause.unwrap_or_default(), || first);
-        // Take the next scheduled time. Start again at `first` if that time is too early or has reached the end of the range.
+        // Take the next scheduled time. Start again at `first` if that time is too early or has reached the
+        // end of the range.
         let assigned = if (first..last).contains(next) { *next } else { first };
         *next = assigned + spacing.clamp(SPACING_MIN, SPACING_MAX);
         assigned - now
     }
 
-    /// Gives each 503 error a slightly different `Retry-After`. A 429 error is left unchanged, because its `Retry-After` was
-    /// staggered when the error was created.
+    /// Gives each 503 error a slightly different `Retry-After`. A 429 error is left unchanged, because its
+    /// `Retry-After` was staggered when the error was created.
     pub fn stagger_retry_after(&self, mut refusal: Refusal) -> Refusal {
         if refusal.status == StatusCode::SERVICE_UNAVAILABLE {
             refusal.retry_after =
@@ -74,7 +77,8 @@ mod tests {
             let wait = schedule.assign(Some("rate"), earliest, Duration::from_millis(50));
             by_second[(wait - earliest).as_secs() as usize] += 1;
         }
-        // One pass over the 60 seconds assigns 20 calls to each second, and 4,000 calls need between 3 and 4 passes.
+        // One pass over the 60 seconds assigns 20 calls to each second, and 4,000 calls need between 3 and 4
+        // passes.
         assert!(by_second.iter().all(|calls| (60..=80).contains(calls)), "{by_second:?}");
 
         // Another cause has its own schedule.

@@ -1,7 +1,8 @@
 //! Helps to decide whether a call that the vendor has refused is worth retrying.
 //!
-//! If the vendor accepts other calls to the same endpoint but keeps refusing this call, the call itself is probably wrong, and
-//! waiting does not help. Calls are only compared within one *subject*, which is the vendor's user on whose behalf they are made.
+//! If the vendor accepts other calls to the same endpoint but keeps refusing this call, the call itself is
+//! probably wrong, and waiting does not help. Calls are only compared within one *subject*, which is the
+//! vendor's user on whose behalf they are made.
 
 use std::num::NonZeroUsize;
 
@@ -11,7 +12,8 @@ use tokio::time::Instant;
 
 const ENDPOINTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not 0");
 
-/// The send time of the latest successful call, for each watched pair of endpoint and subject. `None` until a call succeeds.
+/// The send time of the latest successful call, for each watched pair of endpoint and subject. `None` until a
+/// call succeeds.
 pub struct Successes(Mutex<LruCache<CallGroup, Option<Instant>>>);
 
 /// Calls that probably share all their limits.
@@ -34,8 +36,8 @@ impl CallGroup {
 }
 
 impl Successes {
-    /// Records the success of a call that was sent at `sent_at`. Does nothing unless `watch_and_check_since` has started to watch
-    /// the endpoint.
+    /// Records the success of a call that was sent at `sent_at`. Does nothing unless `watch_and_check_since`
+    /// has started to watch the endpoint.
     pub fn record(&self, endpoint: &str, subject: &str, sent_at: Instant) {
         let mut watched = self.0.lock();
         // Usually nothing is watched. Checking that first saves allocating the key.
@@ -49,8 +51,8 @@ impl Successes {
 
     /// Whether a call that was sent after `refused_at` has succeeded.
     ///
-    /// As a side effect, this starts to watch the endpoint and subject. Earlier successes were not recorded, so the first answer
-    /// is false.
+    /// As a side effect, this starts to watch the endpoint and subject. Earlier successes were not recorded,
+    /// so the first answer is false.
     pub fn watch_and_check_since(&self, endpoint: &str, subject: &str, refused_at: Instant) -> bool {
         let last = *self.0.lock().get_or_insert(CallGroup::new(endpoint, subject), || None);
         last.is_some_and(|sent_at| sent_at > refused_at)

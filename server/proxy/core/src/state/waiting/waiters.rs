@@ -1,5 +1,5 @@
-//! Tracks an upstream's waiting calls: their arrival times for the metrics, and how many similar calls are in the cluster's
-//! queue.
+//! Tracks an upstream's waiting calls: their arrival times for the metrics, and how many similar calls are in
+//! the cluster's queue.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -13,8 +13,8 @@ use tollgate_runtime::clock::BootInstant;
 
 use crate::state::labels::Labels;
 
-/// How long the health check remembers that a call was rejected for lack of a permit. After this time the rejection is ignored,
-/// because an operator may have fixed its cause.
+/// How long the health check remembers that a call was rejected for lack of a permit. After this time the
+/// rejection is ignored, because an operator may have fixed its cause.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
@@ -80,8 +80,8 @@ impl Waiters {
         WaitingGuard { arrival, waiters: self }
     }
 
-    /// Counts a call as being in the cluster's queue, until the returned guard is dropped. `limited_endpoint` is the call's endpoint
-    /// if the vendor has rate-limited that endpoint.
+    /// Counts a call as being in the cluster's queue, until the returned guard is dropped. `limited_endpoint`
+    /// is the call's endpoint if the vendor has rate-limited that endpoint.
     pub fn enter_queue(
         &self,
         resource: &Arc<str>,
@@ -96,7 +96,8 @@ impl Waiters {
         QueueGuard { ahead: *count - 1, key, waiters: self }
     }
 
-    /// Records for the health check that a call was rejected, and would have had to wait for `permit_in` to get a permit.
+    /// Records for the health check that a call was rejected, and would have had to wait for `permit_in` to
+    /// get a permit.
     pub fn record_refusal(&self, permit_in: Duration) {
         self.0.lock().last_refusal = Some(RefusedCall { at: BootInstant::now(), permit_in });
     }

@@ -85,8 +85,8 @@ impl From<tokio_postgres::Error> for Error {
             );
         };
         let message = format!("PostgreSQL: {}", refusal.message());
-        // The first two characters of an SQLSTATE are its class: the login (28), the database's name (3D), the schema (3F), and
-        // privileges or syntax (42).
+        // The first two characters of an SQLSTATE are its class: the login (28), the database's name (3D),
+        // the schema (3F), and privileges or syntax (42).
         match refusal.code().code().get(..2) {
             Some("28" | "3D" | "3F" | "42") => Error::Misconfigured(message),
             _ => Error::Unavailable(message),

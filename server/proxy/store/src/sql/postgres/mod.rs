@@ -1,7 +1,7 @@
 //! A connection to PostgreSQL. Statements are collected, and sent together with the next query or the commit.
 //!
-//! **Invariant:** nothing outlasts a transaction: no setting, no lock and no prepared statement. A pooler in transaction mode gives
-//! the server's connection to other applications in between.
+//! **Invariant:** nothing outlasts a transaction: no setting, no lock and no prepared statement. A pooler in
+//! transaction mode gives the server's connection to other applications in between.
 
 mod convert;
 mod password_file;
@@ -32,10 +32,10 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
 /// The settings of each transaction.
 ///
-/// The idle timeout keeps a frozen proxy from holding the write lock. The lock timeout makes the server give up before the proxy
-/// does, because a server process that waits for a lock does not notice a disconnect. Sequential and bitmap scans are off,
-/// because the tables grow faster than their statistics are updated, and the planner would scan a large table that it believes to
-/// be empty.
+/// The idle timeout keeps a frozen proxy from holding the write lock. The lock timeout makes the server give
+/// up before the proxy does, because a server process that waits for a lock does not notice a disconnect.
+/// Sequential and bitmap scans are off, because the tables grow faster than their statistics are updated, and
+/// the planner would scan a large table that it believes to be empty.
 const SETTINGS: &str = "
     SELECT set_config('search_path', $1, true), set_config('synchronous_commit', 'on', true),
         set_config('idle_in_transaction_session_timeout', '5s', true), set_config('lock_timeout', '10s', true),
@@ -48,20 +48,21 @@ const SCHEMA: &str = "
         (SELECT CAST(CAST(relnamespace AS regnamespace) AS TEXT) FROM pg_class WHERE oid = to_regclass('tollgate_migrations')),
         quote_ident(current_schema()))";
 
-/// Takes the lock that allows one write transaction at a time. The number is "toll" in ASCII. The key includes the schema, so
-/// that stores in different schemas do not wait for each other.
+/// Takes the lock that allows one write transaction at a time. The number is "toll" in ASCII. The key
+/// includes the schema, so that stores in different schemas do not wait for each other.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(1953459308, hashtext(current_schema()))";
 
-/// An SQL expression that identifies the server, by its start time, the database's name and the id of a table. It is a macro so
-/// that `concat!` can use it.
+/// An SQL expression that identifies the server, by its start time, the database's name and the id of a
+/// table. It is a macro so that `concat!` can use it.
 macro_rules! server_id_sql {
     () => {
         "concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database(), CAST(to_regclass('tollgate_identity') AS oid))"
     };
 }
 
-/// Queries for values that change when the database is restored: the ids of the database and of a table (new after a restore from
-/// a dump), the id of the installation, and the WAL timeline (new after a point-in-time restore or a failover).
+/// Queries for values that change when the database is restored: the ids of the database and of a table (new
+/// after a restore from a dump), the id of the installation, and the WAL timeline (new after a point-in-time
+/// restore or a failover).
 const IDENTITY: [&str; 3] = [
     "SELECT concat_ws(' ', oid, CAST(to_regclass('tollgate_identity') AS oid)) FROM pg_database WHERE datname = current_database()",
     "SELECT CAST(system_identifier AS TEXT) FROM pg_control_system()",
@@ -71,7 +72,8 @@ const IDENTITY: [&str; 3] = [
 pub(crate) struct Postgres {
     client: Client,
     schema: String,
-    /// The value of `server_id_sql!` in the latest transaction. It changes if a pooler switches to another server.
+    /// The value of `server_id_sql!` in the latest transaction. It changes if a pooler switches to another
+    /// server.
     server: String,
     is_in_transaction: bool,
     /// Whether the last round trip has failed because of [`expect`](Postgres::expect).
@@ -109,19 +111,21 @@ impl Postgres {
         })
     }
 
-    /// Begins a write transaction without reading anything, which saves a round trip. The transaction later fails if it has
-    /// reached a different server than the previous transaction.
+    /// Begins a write transaction without reading anything, which saves a round trip. The transaction later
+    /// fails if it has reached a different server than the previous transaction.
     pub fn begin_optimistically(&mut self) {
         self.enqueue_begin_with_write_lock();
         self.expect(concat!("SELECT 1 WHERE $1 = ", server_id_sql!()), vec![values![&self.server]]);
     }
 
-    /// Queues an assertion (an *expectation*): the transaction fails unless the query finds one row for each list of values.
+    /// Queues an assertion (an *expectation*): the transaction fails unless the query finds one row for each
+    /// list of values.
     pub fn expect(&mut self, sql: &'static str, runs: Vec<Vec<Value>>) {
         self.enqueue_set(sql, sets::expect, runs);
     }
 
-    /// After an error, returns whether an expectation has caused it. The transaction is then rolled back, and the connection is usable.
+    /// After an error, returns whether an expectation has caused it. The transaction is then rolled back, and
+    /// the connection is usable.
     pub fn recover_from_expectation(&mut self) -> bool {
         self.is_in_transaction = false;
         let has_missed_expectation = mem::take(&mut self.has_missed_expectation);
@@ -149,8 +153,8 @@ impl Postgres {
             .push((super::state_names::expand(sql), values.into_iter().map(Parameter::Single).collect()));
     }
 
-    /// Queues a single statement that executes `sql` for each parameter list in `runs`. `rewrite` rewrites the SQL (see
-    /// `sets.rs`).
+    /// Queues a single statement that executes `sql` for each parameter list in `runs`. `rewrite` rewrites
+    /// the SQL (see `sets.rs`).
     fn enqueue_set(&mut self, sql: &str, rewrite: fn(&str, usize) -> String, runs: Vec<Vec<Value>>) {
         let columns = sets::columns(runs);
         let sql = rewrite(&super::state_names::expand(sql), columns.len());
@@ -172,8 +176,8 @@ impl Postgres {
         positions
     }
 
-    /// Sends the pending statements in order, and returns the rows of each. If no transaction is open, wraps them in a
-    /// transaction.
+    /// Sends the pending statements in order, and returns the rows of each. If no transaction is open, wraps
+    /// them in a transaction.
     fn flush(&mut self) -> Result<Vec<Vec<tokio_postgres::Row>>> {
         let needs_transaction = !self.is_in_transaction && !self.pending.is_empty();
         let statement_positions =
@@ -183,7 +187,8 @@ impl Postgres {
         let send = |(sql, parameters): (Cow<'static, str>, Vec<Parameter>)| async move {
             client.query_typed(&sql, &parameters.iter().map(Parameter::typed).collect::<Vec<_>>()).await
         };
-        // A future sends its statement when it is first polled, and the futures are first polled in their order.
+        // A future sends its statement when it is first polled, and the futures are first polled in their
+        // order.
         let all = try_join_all(mem::take(&mut self.pending).into_iter().map(send));
         // Recognise a failed expectation, which `sets::expect` signals by dividing by zero.
         let all = all.inspect_err(|error| {
@@ -209,7 +214,8 @@ async fn log_in(
     Ok((client, schema))
 }
 
-/// With `sslmode=prefer`, connects again without TLS if the handshake has failed or the server takes this user only without it.
+/// With `sslmode=prefer`, connects again without TLS if the handshake has failed or the server takes this
+/// user only without it.
 async fn retry_without_tls(mut config: Config, error: &tokio_postgres::Error) -> Option<Client> {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
     let is_tls_error = cause.is_some_and(|cause| cause.kind() == io::ErrorKind::InvalidData)
@@ -272,7 +278,8 @@ impl Database for Postgres {
         if !runs.is_empty() {
             self.enqueue_set(sql, sets::select, runs);
 
-            // The look-up is the last statement, and the last column of each row is the number of its run, counted from 1.
+            // The look-up is the last statement, and the last column of each row is the number of its run,
+            // counted from 1.
             for row in self.flush()?.pop().unwrap_or_default() {
                 let run: i64 = row.try_get(row.len() - 1)?;
                 found[run as usize - 1] = Some(to_store_row(&row));
@@ -288,7 +295,8 @@ impl Database for Postgres {
         Ok(())
     }
 
-    /// Sends `sql` at once, without adding BEGIN or COMMIT. So this file also uses it for savepoints and rollbacks.
+    /// Sends `sql` at once, without adding BEGIN or COMMIT. So this file also uses it for savepoints and
+    /// rollbacks.
     fn define(&mut self, sql: &str) -> Result<()> {
         self.flush()?;
         let sql = sql.replace("SERIAL_KEY", "BIGINT PRIMARY KEY").replace("-- PostgreSQL:", "");
@@ -313,9 +321,11 @@ impl Database for Postgres {
         self.execute("UPDATE tollgate_proxies SET backend = pg_backend_pid() WHERE id = $1", values![proxy])
     }
 
-    /// A pooler keeps the server process of a dead proxy, so that proxy counts as connected until its heartbeats are missed.
+    /// A pooler keeps the server process of a dead proxy, so that proxy counts as connected until its
+    /// heartbeats are missed.
     fn is_connected(&mut self, proxy: i64) -> Result<bool> {
-        // `backend` is the pid of the server process that `announce` has recorded, or 0 if it has recorded none.
+        // `backend` is the pid of the server process that `announce` has recorded, or 0 if it has recorded
+        // none.
         let select = "SELECT id FROM tollgate_proxies WHERE id = $1 AND (backend = 0 OR backend IN (SELECT pid FROM pg_stat_activity))";
         Ok(!self.query(select, values![proxy])?.is_empty())
     }

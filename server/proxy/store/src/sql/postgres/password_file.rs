@@ -4,7 +4,8 @@ use std::{fs, mem, path::Path};
 
 const PASSWORD_FIELD: usize = 4;
 
-/// The password of the first line whose first four fields match `login`: the host, the port, the database and the user.
+/// The password of the first line whose first four fields match `login`: the host, the port, the database and
+/// the user.
 pub(super) fn find(file: &Path, login: [&str; 4]) -> Option<String> {
     // Like libpq, ignore a file that cannot be read. The server then reports the missing password.
     let text = fs::read_to_string(file).ok()?;

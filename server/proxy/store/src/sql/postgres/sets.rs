@@ -1,14 +1,17 @@
-//! Rewrites a statement for one row into a PostgreSQL statement for many. Each parameter becomes an array with an element for each
-//! row. Starting a statement costs PostgreSQL several times as much as finding or inserting a row.
+//! Rewrites a statement for one row into a PostgreSQL statement for many. Each parameter becomes an array
+//! with an element for each row. Starting a statement costs PostgreSQL several times as much as finding or
+//! inserting a row.
 //!
-//! A *run* is one execution of the original statement. For example, the runs `(1, 'a')` and `(2, 'b')` become the parameters
-//! `[1, 2]` and `['a', 'b']`. The new statement unnests those arrays into a table, and applies the original to each row.
+//! A *run* is one execution of the original statement. For example, the runs `(1, 'a')` and `(2, 'b')` become
+//! the parameters `[1, 2]` and `['a', 'b']`. The new statement unnests those arrays into a table, and applies
+//! the original to each row.
 
 use std::iter;
 
 use crate::sql::Value;
 
-/// Rewrites a `SELECT` for many runs. An extra last column has the number of the run that has found the row, counted from 1.
+/// Rewrites a `SELECT` for many runs. An extra last column has the number of the run that has found the row,
+/// counted from 1.
 pub(super) fn select(sql: &str, parameter_count: usize) -> String {
     // `OFFSET 0` keeps the planner from turning the lookups into a join, which could read a whole index.
     format!(
@@ -18,7 +21,8 @@ pub(super) fn select(sql: &str, parameter_count: usize) -> String {
     )
 }
 
-/// A statement that divides by zero unless each run of a `SELECT` finds one row. Plain SQL has no other way to fail on a condition.
+/// A statement that divides by zero unless each run of a `SELECT` finds one row. Plain SQL has no other way
+/// to fail on a condition.
 pub(super) fn expect(sql: &str, parameter_count: usize) -> String {
     format!(
         "SELECT 1 / CAST(COUNT(*) = cardinality($1) AS INTEGER) FROM ({}) AS expected",

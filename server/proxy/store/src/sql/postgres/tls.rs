@@ -46,16 +46,19 @@ enum Check {
     Nothing,
     /// An authority in this file has signed it.
     Authority(PathBuf),
-    /// An authority in this file has signed it, and it names the host. Without a file, the system's authorities are trusted.
+    /// An authority in this file has signed it, and it names the host. Without a file, the system's
+    /// authorities are trusted.
     AuthorityAndHost(Option<PathBuf>),
 }
 
 impl Tls {
-    /// Removes and reads the parameters that concern TLS. Files that they do not name are looked for in `home`.
+    /// Removes and reads the parameters that concern TLS. Files that they do not name are looked for in
+    /// `home`.
     pub fn read(parameters: &mut Parameters, home: &Path) -> Result<Tls, String> {
         let directory = home.join(".postgresql");
         let (mode, check) = read_mode(parameters, &directory)?;
-        // libpq would apply the revocation list in `root.crl`. Fail instead of trusting a certificate that it may revoke.
+        // libpq would apply the revocation list in `root.crl`. Fail instead of trusting a certificate that it
+        // may revoke.
         let verifies_server = !matches!(check, Check::Nothing);
         if verifies_server && let Some(file) = existing(directory.join("root.crl")) {
             return Err(format!(
@@ -72,7 +75,8 @@ impl Tls {
         })
     }
 
-    /// Builds the TLS connector. It reads the certificate files on each call, so that renewed certificates are picked up.
+    /// Builds the TLS connector. It reads the certificate files on each call, so that renewed certificates
+    /// are picked up.
     #[expect(deprecated, reason = "ring has no post-quantum key exchange, and aws-lc needs cmake to build")]
     pub fn connector(&self) -> Result<MakeRustlsConnect, String> {
         let provider = Arc::new(ring::default_provider());
@@ -148,7 +152,8 @@ fn read_mode(parameters: &mut Parameters, directory: &Path) -> Result<(SslMode, 
             return Err(message.to_owned());
         }
     }
-    // Always check the host name with the system's authorities, because anybody can get some certificate from them.
+    // Always check the host name with the system's authorities, because anybody can get some certificate from
+    // them.
     if root_cert.as_deref() == Some("system") {
         return Ok((SslMode::Require, Check::AuthorityAndHost(None)));
     }

@@ -1,6 +1,7 @@
 //! A PostgreSQL URL, with the parameters and the `PG…` variables of libpq.
 //!
-//! The rules are from the chapter "libpq" of PostgreSQL's manual. A parameter that the proxy cannot obey is an error that names it.
+//! The rules are from the chapter "libpq" of PostgreSQL's manual. A parameter that the proxy cannot obey is
+//! an error that names it.
 
 use std::{collections::BTreeMap, env, fmt, path::PathBuf};
 
@@ -53,8 +54,8 @@ const SYNTAX_ERROR: &str = "must be like postgres://USER:PASSWORD@HOST:5432/DATA
 
 #[derive(Clone, Debug)]
 pub struct Url {
-    /// A separate configuration for each host. With a single configuration, the driver could not give each host its own login
-    /// timeout and password.
+    /// A separate configuration for each host. With a single configuration, the driver could not give each
+    /// host its own login timeout and password.
     servers: Vec<Config>,
     password_file: PathBuf,
     /// The user whose line of the password file applies.
@@ -98,7 +99,8 @@ impl Url {
     pub(super) fn servers(&self) -> impl Iterator<Item = Config> {
         self.servers.iter().cloned().map(|mut server| {
             let (host, port) = address(&server);
-            // The password file lists a Unix socket as `localhost`. Without a name, the database is named after the user.
+            // The password file lists a Unix socket as `localhost`. Without a name, the database is named
+            // after the user.
             let host = if host.starts_with('/') { "localhost" } else { &host };
             let login = [host, &port.to_string(), server.get_dbname().unwrap_or(&self.user), &self.user];
             if server.get_password().is_none()
@@ -174,7 +176,8 @@ impl Parameters {
             ("requiressl", "0") => return Ok(()),
             pair => pair,
         };
-        // Reject an odd name without quoting it. If a password contains `?`, the "name" may be a part of that password.
+        // Reject an odd name without quoting it. If a password contains `?`, the "name" may be a part of that
+        // password.
         if !name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_') {
             return Err(SYNTAX_ERROR.to_owned());
         }
@@ -240,8 +243,8 @@ impl Parameters {
         self.take(name).unwrap_or_default().split(',').map(str::to_owned).collect()
     }
 
-    /// Converts the parameters for one host to the driver's configuration. Drops options that are safe to ignore, and translates
-    /// options that the driver spells differently.
+    /// Converts the parameters for one host to the driver's configuration. Drops options that are safe to
+    /// ignore, and translates options that the driver spells differently.
     fn into_config(self) -> Result<Config, String> {
         let mut pairs = Vec::new();
         for (name, value) in &self.0 {
@@ -273,7 +276,8 @@ pub(super) fn invalid(name: &str) -> String {
 
 /// Whether the text before the first `@` of a URL is a user and a password.
 fn is_login(text: &str) -> bool {
-    // Tell `ada:a/b@db`, where the password has a slash, from `db:5432/calls@eu`, where the database's name has an `@`.
+    // Tell `ada:a/b@db`, where the password has a slash, from `db:5432/calls@eu`, where the database's name
+    // has an `@`.
     let Some((before_slash, _)) = text.split_once('/') else { return true };
     let Some((_, after_colon)) = before_slash.rsplit_once(':') else { return false };
     let is_port = after_colon.parse::<u16>().is_ok();

@@ -1,8 +1,10 @@
 //! Checks the certificate of a PostgreSQL server.
 //!
-//! Such certificates are often unfit for the web: they have no name, only a common name, or no extensions at all (version 1).
+//! Such certificates are often unfit for the web: they have no name, only a common name, or no extensions at
+//! all (version 1).
 //!
-//! The standard verifier of rustls rejects them, although libpq accepts them, so the store has its own verifier.
+//! The standard verifier of rustls rejects them, although libpq accepts them, so the store has its own
+//! verifier.
 
 use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -29,7 +31,8 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Checks that one of the `authorities` has signed the certificate, directly or through the `intermediates`.
+    /// Checks that one of the `authorities` has signed the certificate, directly or through the
+    /// `intermediates`.
     fn verify_chain(
         &self,
         certificate: &CertificateDer<'_>,
@@ -62,7 +65,8 @@ impl ServerCertVerifier for Verifier {
         let fields = parse(certificate)?;
         let is_current = ASN1Time::from_timestamp(now.as_secs() as i64)
             .is_ok_and(|now| fields.validity().is_valid_at(now));
-        // Verify the chain, unless the certificate is itself trusted and currently valid, as a self-signed certificate can be.
+        // Verify the chain, unless the certificate is itself trusted and currently valid, as a self-signed
+        // certificate can be.
         let is_trusted_directly = is_current && authorities.contains(certificate);
         if !is_trusted_directly {
             self.verify_chain(certificate, &fields, intermediates, authorities, now)?;
@@ -74,7 +78,8 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    /// Checks the signature with the bare public key, because rustls's own function would reject a certificate of version 1.
+    /// Checks the signature with the bare public key, because rustls's own function would reject a
+    /// certificate of version 1.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -116,8 +121,8 @@ fn parse<'c>(certificate: &'c CertificateDer<'_>) -> Result<X509Certificate<'c>,
         .map_err(|_| CertificateError::BadEncoding.into())
 }
 
-/// Whether the certificate's common name equals the host. As in libpq, the common name is ignored if the certificate has a
-/// subject alternative name of the same type as the host (DNS name or IP address).
+/// Whether the certificate's common name equals the host. As in libpq, the common name is ignored if the
+/// certificate has a subject alternative name of the same type as the host (DNS name or IP address).
 fn common_name_matches(fields: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
     let Ok(alternatives) = fields.subject_alternative_name() else { return false };
     if let Some(names) = alternatives

@@ -1,5 +1,5 @@
-//! Compares the store's contents with the in-memory model (`expected.rs`). After each random step, the calls and queues of
-//! both are reduced to `CallView` and `QueueView` values, which must be equal.
+//! Compares the store's contents with the in-memory model (`expected.rs`). After each random step, the calls
+//! and queues of both are reduced to `CallView` and `QueueView` values, which must be equal.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,8 @@ struct QueueView {
 }
 
 impl Harness<'_> {
-    /// Asserts that the store agrees with the model. Does nothing while no proxy runs, because the store is read through a proxy.
+    /// Asserts that the store agrees with the model. Does nothing while no proxy runs, because the store is
+    /// read through a proxy.
     pub async fn check(&self) {
         let Some(Proxy { store, .. }) = self.proxies.values().next() else { return };
         self.check_calls(store).await;
@@ -45,7 +46,8 @@ impl Harness<'_> {
         }
     }
 
-    /// Asks for every call that was ever accepted, so a lost call fails this check, and so does a call that should be erased.
+    /// Asks for every call that was ever accepted, so a lost call fails this check, and so does a call that
+    /// should be erased.
     async fn check_calls(&self, store: &Store) {
         let records = store.records(self.ids.clone()).await.unwrap();
         let stored: BTreeMap<_, _> =
@@ -99,7 +101,8 @@ impl Harness<'_> {
         assert_eq!(stored, expected, "ready in {key:?}");
     }
 
-    /// The store's API shows neither rows that were left behind nor the exact use of its bounds, so this reads the tables.
+    /// The store's API shows neither rows that were left behind nor the exact use of its bounds, so this
+    /// reads the tables.
     async fn check_totals(&self, store: &Store) {
         let select = "SELECT (SELECT COUNT(*) FROM tollgate_calls), (SELECT COUNT(*) FROM tollgate_requests),
             (SELECT COUNT(*) FROM tollgate_results), (SELECT CAST(SUM(calls) AS BIGINT) FROM tollgate_teams),

@@ -1,7 +1,8 @@
-//! An in-memory model of the store, without SQL, batches or stored counts. Most methods predict the result of the store's method with
-//! the same name.
+//! An in-memory model of the store, without SQL, batches or stored counts. Most methods predict the result of
+//! the store's method with the same name.
 //!
-//! Calls, sending tasks and proxy incarnations (one per start of a proxy) are numbered from 0 in the order in which they appear.
+//! Calls, sending tasks and proxy incarnations (one per start of a proxy) are numbered from 0 in the order in
+//! which they appear.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ pub const TEAM_CALLS_MAX: u64 = 6;
 /// A proxy is declared dead after this time without a heartbeat.
 const HEARTBEAT_TIMEOUT_MS: Millis = 10_000;
 
-/// If all proxies are silent for longer than this, the database may have been down, so only this much of the silence counts.
+/// If all proxies are silent for longer than this, the database may have been down, so only this much of the
+/// silence counts.
 const OUTAGE_SILENCE_MS: Millis = 5_000;
 
 #[derive(Default)]
@@ -75,7 +77,8 @@ pub struct Task {
     version: u64,
 }
 
-/// The result of accepting a call, with the number of the new call or of the earlier call that has its idempotency key.
+/// The result of accepting a call, with the number of the new call or of the earlier call that has its
+/// idempotency key.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AcceptResult {
     Stored(usize),
@@ -149,8 +152,8 @@ impl Model {
         task.is_begun = false;
     }
 
-    /// Ends the call of a task. The result counts even if the task's proxy was declared dead, unless the call has since
-    /// been retried, cancelled or sent again.
+    /// Ends the call of a task. The result counts even if the task's proxy was declared dead, unless the call
+    /// has since been retried, cancelled or sent again.
     pub fn finish(&mut self, task_number: usize, state: State, reason: &str, tries: u32) {
         let task = &self.tasks[task_number];
         let Some(call) = self.calls.get_mut(&task.call) else { return };
@@ -169,8 +172,8 @@ impl Model {
         self.clean_up_queues();
     }
 
-    /// Only the first call of a chain may be waiting or sending. If a chain has no such call, unblock its oldest call. A call
-    /// without a chain is always unblocked.
+    /// Only the first call of a chain may be waiting or sending. If a chain has no such call, unblock its
+    /// oldest call. A call without a chain is always unblocked.
     fn unblock_chain_heads(&mut self) {
         for number in self.calls.keys().copied().collect::<Vec<_>>() {
             let chain = self.calls[&number].request.chain;
@@ -378,7 +381,8 @@ impl Model {
 }
 
 impl Call {
-    /// The call is blocked until [`Model::restore_invariants`] finds that no other call of its chain goes first.
+    /// The call is blocked until [`Model::restore_invariants`] finds that no other call of its chain goes
+    /// first.
     fn new(request: Request, accepted_at: Millis, version: u64) -> Call {
         Call {
             request,

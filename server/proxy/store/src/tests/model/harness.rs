@@ -21,8 +21,8 @@ pub struct Harness<'a> {
     /// The attempts of running proxies, by the number of their task.
     attempts: BTreeMap<usize, Attempt>,
     callbacks: Vec<Callback>,
-    /// The writes that the vendor may have performed, each with the task that has sent it. This follows only the store's answers, so
-    /// it notices a repeated write even if the model has the same mistake.
+    /// The writes that the vendor may have performed, each with the task that has sent it. This follows only
+    /// the store's answers, so it notices a repeated write even if the model has the same mistake.
     possibly_sent_writes: BTreeMap<CallId, usize>,
     /// Whether the current step's commit is made to fail.
     commit_fails: bool,
@@ -67,13 +67,15 @@ impl Harness<'_> {
         self.check().await;
     }
 
-    /// Crashes all proxies, and checks that one new proxy can finish every unfinished call and erase everything.
+    /// Crashes all proxies, and checks that one new proxy can finish every unfinished call and erase
+    /// everything.
     pub async fn assert_recovers_and_drains(&mut self) {
         let step = |operation| Step { proxy: 0, operation, commit_fails: false };
         for proxy_index in self.proxies.keys().copied().collect::<Vec<_>>() {
             self.crash(proxy_index);
         }
-        // Resume all teams, send heartbeats until the crashed proxies count as dead (4 * 3 s > 10 s), and wait out all delays.
+        // Resume all teams, send heartbeats until the crashed proxies count as dead (4 * 3 s > 10 s), and
+        // wait out all delays.
         let preparations = TEAMS.map(Operation::Resume).into_iter();
         for operation in preparations.chain([Operation::Heartbeats(4), Operation::Wait(KEEP_DEAD_LETTERS)]) {
             self.apply(step(operation)).await;
@@ -135,8 +137,8 @@ impl Harness<'_> {
             }
             Operation::Wait(duration) => self.advance_time(duration),
             Operation::Heartbeats(count) => self.heartbeats(&proxy, count).await,
-            // Ignore `commit_fails`: `erase_expired` reads first, so its write is queued too late to join the failing
-            // transaction.
+            // Ignore `commit_fails`: `erase_expired` reads first, so its write is queued too late to join the
+            // failing transaction.
             Operation::Erase => {
                 store.erase_expired().await.unwrap();
                 self.model.erase();
@@ -265,7 +267,8 @@ impl Harness<'_> {
             let expected = self.model.begin(task, attempt.tries);
             assert_eq!(is_begun, expected, "whether call {number} may be sent");
         } else {
-            // After a failed commit, the attempt counts as begun, because the proxy cannot know whether it was applied.
+            // After a failed commit, the attempt counts as begun, because the proxy cannot know whether it
+            // was applied.
             self.model.tasks[task].is_begun = true;
         }
         assert_eq!(attempt.is_begun(), self.model.tasks[task].is_begun);
@@ -317,7 +320,8 @@ impl Harness<'_> {
 
 /// Queues, callbacks, and operator commands.
 impl Harness<'_> {
-    /// The store must claim every queue that has a due call. It may also claim a queue whose calls are not due yet.
+    /// The store must claim every queue that has a due call. It may also claim a queue whose calls are not
+    /// due yet.
     async fn claim(&mut self, Proxy { store, incarnation }: &Proxy) {
         let claimed: Vec<_> =
             store.claim(usize::MAX, |_| true).await.unwrap().iter().map(QueueKey::from_queue).collect();

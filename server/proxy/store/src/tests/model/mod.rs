@@ -1,10 +1,11 @@
 //! Runs random operations, failed commits and crashes against a store and against a model in memory.
 //!
-//! [`steps`] draws the operations, [`harness`] applies each to both sides and compares their answers, and [`check`] then compares
-//! everything that can be read. The model is in [`expected`]. SQLite has one proxy at a time, and PostgreSQL has two.
+//! [`steps`] draws the operations, [`harness`] applies each to both sides and compares their answers, and
+//! [`check`] then compares everything that can be read. The model is in [`expected`]. SQLite has one proxy at
+//! a time, and PostgreSQL has two.
 //!
-//! The store's clock is the test's, so a failure repeats with the same `PROPTEST_RNG_SEED`. Proptest prints the shortest list of
-//! steps that it can find. `PROPTEST_CASES` sets the number of runs.
+//! The store's clock is the test's, so a failure repeats with the same `PROPTEST_RNG_SEED`. Proptest prints
+//! the shortest list of steps that it can find. `PROPTEST_CASES` sets the number of runs.
 
 mod check;
 mod expected;

@@ -1,5 +1,5 @@
-//! Generates the random steps that the model test applies to both the store and its in-memory model. Each field of a request has only
-//! two or three possible values, so that calls often collide.
+//! Generates the random steps that the model test applies to both the store and its in-memory model. Each
+//! field of a request has only two or three possible values, so that calls often collide.
 
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
@@ -73,7 +73,8 @@ pub struct QueueKey {
     pub partition: i64,
 }
 
-/// A random number below 100. It chooses among the calls, tasks, queues or callbacks that exist when the step runs.
+/// A random number below 100. It chooses among the calls, tasks, queues or callbacks that exist when the step
+/// runs.
 #[derive(Clone, Copy, Debug)]
 pub struct RandomIndex(usize);
 
@@ -84,7 +85,8 @@ impl RandomIndex {
         items.into_iter().nth(index)
     }
 
-    /// Chooses a number below `count`. Three picks in four choose only among the numbers that suit the operation.
+    /// Chooses a number below `count`. Three picks in four choose only among the numbers that suit the
+    /// operation.
     pub fn choose_preferring(self, count: usize, is_suitable: impl Fn(usize) -> bool) -> Option<usize> {
         let allows_unsuitable = self.0 >= 75;
         self.choose((0..count).filter(|number| allows_unsuitable || is_suitable(*number)))
@@ -95,7 +97,8 @@ impl Request {
     pub fn to_call(self) -> NewCall {
         let call = NewCall {
             partition: self.queue.partition,
-            // A stored queue does not show its partition. Put it into the free text `demand`, where `QueueKey::from_queue` finds it.
+            // A stored queue does not show its partition. Put it into the free text `demand`, where
+            // `QueueKey::from_queue` finds it.
             demand: self.queue.partition.to_string(),
             chain: self.chain,
             body: vec![self.body].into(),

@@ -1,5 +1,5 @@
-//! Takes the amounts and the concurrency slots of a grant from a resource's counters. A [`NewPermit`] lists them, so that the
-//! permit's release can correct the amounts and free the slots.
+//! Takes the amounts and the concurrency slots of a grant from a resource's counters. A [`NewPermit`] lists
+//! them, so that the permit's release can correct the amounts and free the slots.
 
 use super::new_permit::NewPermit;
 use crate::{
@@ -12,7 +12,8 @@ use crate::{
     state::{Counters, Debited, LimitState, PermitSlot, ResourceState, counter_params_of},
 };
 
-/// Debits the request from each limit that has room for it, and adds the debits and the slots to `new_permit`.
+/// Debits the request from each limit that has room for it, and adds the debits and the slots to
+/// `new_permit`.
 ///
 /// In a granted request, only a shadow limit can lack room.
 pub(super) fn debit_limits(
@@ -33,7 +34,8 @@ pub(super) fn debit_limits(
             &mut limits[demand.limit];
         let limit_id = *id;
         let scope_value = &demand.scope_value;
-        // Update the records of what the vendor has reported about this limit, and of its use by programs outside Tollgate.
+        // Update the records of what the vendor has reported about this limit, and of its use by programs
+        // outside Tollgate.
         if let Some(reported) = reported.get_mut() {
             reported.record_grant(scope_value, demand.amount, now.cluster);
         }
@@ -90,9 +92,11 @@ pub(super) fn debit_limits(
     }
 }
 
-/// Sets a rate counter's assumptions about whether and when the call that was just debited reaches the vendor.
+/// Sets a rate counter's assumptions about whether and when the call that was just debited reaches the
+/// vendor.
 ///
-/// The latest log version takes all three steps. The version checks keep the results of older log entries unchanged.
+/// The latest log version takes all three steps. The version checks keep the results of older log entries
+/// unchanged.
 fn set_arrival_expectations(
     counter: &mut RateCounter,
     params: CounterParams,
@@ -101,7 +105,8 @@ fn set_arrival_expectations(
     demand: &Demand,
     log_version: LogVersion,
 ) {
-    // These two steps concern windows that open with their first call. Allow for that call never reaching the vendor.
+    // These two steps concern windows that open with their first call. Allow for that call never reaching the
+    // vendor.
     if log_version >= LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST
         && !crate::seeded_bug!("first-call-counts-as-arrived")
     {
@@ -112,15 +117,15 @@ fn set_arrival_expectations(
         counter.presume_arrival(params, debit);
     }
     if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
-        // A token bucket normally holds back some capacity for calls that reach the vendor late. Turn that off if
-        // budgets have reserves of the bucket: a reserve must always be available, and unused
-        // reserves already provide the same margin.
+        // A token bucket normally holds back some capacity for calls that reach the vendor late. Turn that
+        // off if budgets have reserves of the bucket: a reserve must always be available, and unused reserves
+        // already provide the same margin.
         counter.expect_late_calls(!resource.has_reserves_of(&resource.limits[demand.limit].name));
     }
 }
 
-/// How long a slot stays taken after its lease expires: `grace` allows for a holder with a slow clock, and `quarantine` for a
-/// call that is still running at the vendor.
+/// How long a slot stays taken after its lease expires: `grace` allows for a holder with a slow clock, and
+/// `quarantine` for a call that is still running at the vendor.
 fn slot_retention(concurrency: &Concurrency) -> Nanos {
     let retention = concurrency.grace + concurrency.quarantine;
     if crate::seeded_bug!("no-grace") {

@@ -1,7 +1,7 @@
 //! Decides a new permit's lease and end, and builds its record.
 //!
-//! A permit with a lease ends when the lease expires. Any other permit is kept for the resource's `settle_within`, so that its
-//! release can correct the cost.
+//! A permit with a lease ends when the lease expires. Any other permit is kept for the resource's
+//! `settle_within`, so that its release can correct the cost.
 //!
 //! The slots of a shadow limit expire like a lease, although the client gets no lease.
 
@@ -20,7 +20,8 @@ pub(super) struct NewPermit {
     granted_at: ClusterTime,
     /// Whether the client gets a lease.
     pub leased: bool,
-    /// The duration of the lease. A permit that holds slots only in shadow limits has this duration too, but is not `leased`.
+    /// The duration of the lease. A permit that holds slots only in shadow limits has this duration too, but
+    /// is not `leased`.
     pub lease: Option<Nanos>,
     /// Equal to `granted_at` if `lease` is `None`.
     pub lease_end: ClusterTime,
@@ -51,9 +52,11 @@ impl NewPermit {
         }
         let lease_end = now + lease.unwrap_or(Nanos::ZERO);
         let settled_by = now + resource.settle_within;
-        // Without a lease, the permit is kept for correcting its cost, and for any slot that it holds in a shadow limit.
+        // Without a lease, the permit is kept for correcting its cost, and for any slot that it holds in a
+        // shadow limit.
         let ends_at = if leased { lease_end } else { settled_by.max(lease_end) };
-        // A permit ends at once, and needs no record, if it has no lease and the resource allows no time to correct its cost.
+        // A permit ends at once, and needs no record, if it has no lease and the resource allows no time to
+        // correct its cost.
         let needs_record = ends_at > now;
         let debits = Debits::with_capacity(if needs_record { demands.len() } else { 0 });
         NewPermit {
@@ -116,9 +119,9 @@ pub(super) fn needs_lease(resource: &Resource, acquire: &Acquire, demands: &[Dem
     acquire.coalesce_key.is_some() || demands.iter().any(|demand| demand.is_enforced_slot(resource))
 }
 
-/// The duration of a new permit's lease: `requested` if it is set, or else the smallest default among the concurrency limits that
-/// apply. Shadow limits are considered only if no enforced concurrency limit applies. The lease is
-/// then capped at their maximum.
+/// The duration of a new permit's lease: `requested` if it is set, or else the smallest default among the
+/// concurrency limits that apply. Shadow limits are considered only if no enforced concurrency limit applies.
+/// The lease is then capped at their maximum.
 fn lease_duration(resource: &Resource, demands: &[Demand], requested: Option<Nanos>) -> Option<Nanos> {
     // A full shadow limit does not stop the grant, but gives the permit no slot.
     let held = demands.iter().filter(|demand| demand.fits);

@@ -1,4 +1,5 @@
-//! Builds the [`Grant`] that the client receives: its deadline, its lease, its slots, and the amount that each limit has left.
+//! Builds the [`Grant`] that the client receives: its deadline, its lease, its slots, and the amount that
+//! each limit has left.
 
 use smallvec::SmallVec;
 
@@ -30,8 +31,9 @@ pub(super) fn build(
     }
 }
 
-/// How soon after the grant the call must reach the vendor: the resource's dispatch tolerance. Returns `None`, for no deadline,
-/// if no enforced rate limit applies, or if the tolerance is zero, which no call could meet.
+/// How soon after the grant the call must reach the vendor: the resource's dispatch tolerance. Returns
+/// `None`, for no deadline, if no enforced rate limit applies, or if the tolerance is zero, which no call
+/// could meet.
 fn use_within(resource: &Resource, demands: &[Demand], log_version: LogVersion) -> Option<Nanos> {
     if resource.dispatch_tolerance.is_zero() {
         return None;

@@ -1,7 +1,7 @@
 //! Decides how much of a wider dispatch tolerance a new permit gets.
 //!
-//! The definition and its counters stay as they are. Each permit is debited with its own tolerance, so it keeps that margin when
-//! the wider tolerance ends.
+//! The definition and its counters stay as they are. Each permit is debited with its own tolerance, so it
+//! keeps that margin when the wider tolerance ends.
 
 use crate::{
     apply::acquiring::request::Demand,

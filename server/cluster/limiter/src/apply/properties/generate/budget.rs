@@ -1,5 +1,5 @@
-//! Generates random budgets for the property tests. A budget gives some consumers a share of each limit, with a reserve (the
-//! guaranteed percentage) and a ceiling (the maximum percentage).
+//! Generates random budgets for the property tests. A budget gives some consumers a share of each limit, with
+//! a reserve (the guaranteed percentage) and a ceiling (the maximum percentage).
 
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
@@ -9,7 +9,8 @@ use crate::model::*;
 /// The parts of a budget that do not depend on the resource's limits.
 #[derive(Clone, Debug)]
 pub(super) struct BudgetSpec {
-    /// A pattern for the budget's consumers. `None` asks for the catch-all budget, which covers all consumers without another.
+    /// A pattern for the budget's consumers. `None` asks for the catch-all budget, which covers all consumers
+    /// without another.
     consumers: Option<Label>,
     /// Pairs of reserve and ceiling, which are assigned to the limits in turn.
     percents: Vec<(u32, u32)>,

@@ -11,7 +11,8 @@ use super::{label, outcome, permit, resource_name};
 use crate::model::*;
 
 pub(super) fn circuit_breaker() -> impl Strategy<Value = CircuitBreaker> + Clone {
-    // Choose when the circuit opens, as pairs of `consecutive_failures` and `failure_percent`. 0 turns a rule off.
+    // Choose when the circuit opens, as pairs of `consecutive_failures` and `failure_percent`. 0 turns a rule
+    // off.
     let rule = select(vec![(1, 0), (2, 0), (0, 50), (3, 60)]);
     let scope = select(vec![Scope::Resource, Scope::Key]);
     let duration = || select(vec![100, 170, 1_000]).prop_map(Nanos::from_millis);

@@ -1,6 +1,6 @@
-//! Generates random `Restrict` commands for the property tests. They pause a group of calls, or reduce its rate or concurrency.
-//! In production, the leader's controller proposes them after failed calls. Some generated commands are ones that it would
-//! never propose.
+//! Generates random `Restrict` commands for the property tests. They pause a group of calls, or reduce its
+//! rate or concurrency. In production, the leader's controller proposes them after failed calls. Some
+//! generated commands are ones that it would never propose.
 
 use proptest::{prelude::*, sample::select};
 
@@ -12,8 +12,9 @@ pub(super) fn restrict() -> impl Strategy<Value = Command> + Clone {
         (label(&["", "", "blue"]), label(&["", "search", "GET /a"]), label(&["", "", "jane"])).prop_map(
             |(key, operation, subject)| CallScope { key, operation, subject, consumer: Label::default() },
         );
-    // An epoch is the generation (version number) of a resource and the number of its resumes. A command with the wrong epoch is
-    // rejected, so choose one that often matches: the two test resources start with the generations 1 and 2, and no resumes.
+    // An epoch is the generation (version number) of a resource and the number of its resumes. A command with
+    // the wrong epoch is rejected, so choose one that often matches: the two test resources start with the
+    // generations 1 and 2, and no resumes.
     let epoch =
         (1u64..3, select(vec![0, 0, 1])).prop_map(|(generation, resumes)| Epoch { generation, resumes });
     (resource_name(), epoch, calls, restriction(), time()).prop_map(

@@ -1,10 +1,11 @@
 //! Passes the outcome of a call to the circuit breakers of its resource and of its key.
 //!
-//! A breaker that the resource defines counts successes and failures, such as a 500. Every key also has a built-in breaker,
-//! which opens only if the vendor rejects the key.
+//! A breaker that the resource defines counts successes and failures, such as a 500. Every key also has a
+//! built-in breaker, which opens only if the vendor rejects the key.
 //!
-//! A *breaker* holds the settings, and its *circuit* the state. Each circuit is part of a `Condition`: the health of one key, or of
-//! the whole resource. `Conditions` stores each condition under a label, which is the key, or empty for the whole resource.
+//! A *breaker* holds the settings, and its *circuit* the state. Each circuit is part of a `Condition`: the
+//! health of one key, or of the whole resource. `Conditions` stores each condition under a label, which is
+//! the key, or empty for the whole resource.
 
 use super::{Conditions, EndedCall, resource_and_key};
 use crate::{
@@ -23,10 +24,11 @@ enum CircuitEffect {
 }
 
 impl Conditions {
-    /// Passes the outcome of a call to the circuit breakers, and returns the circuits that changed state. When a circuit closes,
-    /// the rate of grants starts to rise gradually.
+    /// Passes the outcome of a call to the circuit breakers, and returns the circuits that changed state.
+    /// When a circuit closes, the rate of grants starts to rise gradually.
     ///
-    /// `last_granted` is the newest permit so far. A circuit that closes now ignores later reports about permits up to that id.
+    /// `last_granted` is the newest permit so far. A circuit that closes now ignores later reports about
+    /// permits up to that id.
     pub(crate) fn record_outcome(
         &mut self,
         resource: &Resource,
@@ -69,7 +71,8 @@ impl Conditions {
         changes
     }
 
-    /// How a call affects the circuit of the condition with this label. `None` if the call does not concern that circuit.
+    /// How a call affects the circuit of the condition with this label. `None` if the call does not concern
+    /// that circuit.
     fn effect_on_circuit(
         &self,
         resource: &Resource,
@@ -91,19 +94,22 @@ impl Conditions {
             // A call and its retries count once, but a probe (test call) always counts.
             is_probe || !call.is_retry
         } else if is_probe {
-            // A key's built-in breaker opens only if the vendor rejects the key. Other failures say nothing about the key.
+            // A key's built-in breaker opens only if the vendor rejects the key. Other failures say nothing
+            // about the key.
             call.outcome.succeeded() == Some(true)
         } else {
             return None;
         };
-        // `Unknown` counts as neither success nor failure, but still ends a probe, so that the next one can start.
+        // `Unknown` counts as neither success nor failure, but still ends a probe, so that the next one can
+        // start.
         Some(CircuitEffect::Count(if outcome_counts { call.outcome } else { CallOutcome::Unknown }))
     }
 
-    /// Tracks which endpoints or operations fail, and returns the factor for a breaker's `consecutive_failures`.
+    /// Tracks which endpoints or operations fail, and returns the factor for a breaker's
+    /// `consecutive_failures`.
     ///
-    /// Only log version 5 tracks them: if one endpoint fails while another works, it takes more failures to open the circuit.
-    /// Otherwise the factor is 1.
+    /// Only log version 5 tracks them: if one endpoint fails while another works, it takes more failures to
+    /// open the circuit. Otherwise the factor is 1.
     fn update_legacy_threshold_factor(
         &mut self,
         resource: &Resource,

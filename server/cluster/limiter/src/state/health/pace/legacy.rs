@@ -1,15 +1,16 @@
 //! The paces with which log versions 4 and 5 slow down after throttling. Only the replay of their
 //! entries uses this, so its behaviour must not change.
 //!
-//! Such a pace stays flat before it rises. In version 5 it is also *probing*: it rises in ever steeper linear segments, such as
-//! from 10 to 15, 30 and 60 calls a second, to find the rate that the vendor accepts.
+//! Such a pace stays flat before it rises. In version 5 it is also *probing*: it rises in ever steeper linear
+//! segments, such as from 10 to 15, 30 and 60 calls a second, to find the rate that the vendor accepts.
 //!
 //! Rates are in millionths of a cost unit per second. `from` is the initial rate.
 
 use super::{MICROS, Pace, Probing, Progress, Segment};
 use crate::model::{ClusterTime, Nanos, PaceCause};
 
-/// How long a probing pace keeps unused allowance: enough to make up for a late timer, but not enough for a burst.
+/// How long a probing pace keeps unused allowance: enough to make up for a late timer, but not enough for a
+/// burst.
 const SPACED_CREDIT: Nanos = Nanos::from_millis(2);
 /// Replaces `SPACED_CREDIT` at high rates, where network jitter bunches the calls anyway.
 const FAST_CREDIT: Nanos = Nanos::from_millis(50);
@@ -37,7 +38,8 @@ impl Pace {
         Pace { flat_for, ..self }
     }
 
-    /// The rate after rising for `nanos_risen`, and the integral of the rate over that time, which measures the allowed amount.
+    /// The rate after rising for `nanos_risen`, and the integral of the rate over that time, which measures
+    /// the allowed amount.
     pub(super) fn probing_progress(&self, probing: Probing, nanos_risen: u64) -> Progress {
         let mut nanos_left = nanos_risen;
         let mut total = Progress { rate: self.from, integral: 0 };
@@ -56,7 +58,8 @@ impl Pace {
 
     /// The linear stretches of the rise.
     fn segments(&self, probing: Probing) -> impl Iterator<Item = Segment> {
-        // Rise slowly to `steep_from`, where the vendor has probably lifted its limit, but at most to twice the initial rate.
+        // Rise slowly to `steep_from`, where the vendor has probably lifted its limit, but at most to twice
+        // the initial rate.
         let gain = probing.steep_from.saturating_sub(self.from).min(self.from);
         let first = self.segment(self.from, gain, probing.doubles_in);
         std::iter::successors(Some(first), |last| self.segment_after(last))
@@ -64,8 +67,8 @@ impl Pace {
 
     /// The rate at which the rise ends.
     ///
-    /// A probing pace goes a quarter beyond the full rate. The resource's limits still cap the grants, but the pace keeps them
-    /// evenly spaced while they test a vendor whose real limit is about the full rate.
+    /// A probing pace goes a quarter beyond the full rate. The resource's limits still cap the grants, but
+    /// the pace keeps them evenly spaced while they test a vendor whose real limit is about the full rate.
     fn final_rate(&self) -> u64 {
         self.full.saturating_add(self.full / 4)
     }
@@ -81,7 +84,8 @@ impl Pace {
         Some(self.segment(from, gain_to_double, Nanos(probing.doubles_in.0 / 4)))
     }
 
-    /// Raises the rate `from` by `gain`, at a slope that would double it in `doubles_in`. It stops at `final_rate`.
+    /// Raises the rate `from` by `gain`, at a slope that would double it in `doubles_in`. It stops at
+    /// `final_rate`.
     fn segment(&self, from: u64, gain: u64, doubles_in: Nanos) -> Segment {
         let to = from.saturating_add(gain).min(self.final_rate());
         // The cast is safe: `to - from` is at most `from`.

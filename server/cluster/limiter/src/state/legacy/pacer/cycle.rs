@@ -1,12 +1,14 @@
-//! Times one cycle of a slowdown under log version 5: a *pause*, a constant reduced rate (the *level*), and a *rise* to the full
-//! rate. Only the replay of old log entries uses this.
+//! Times one cycle of a slowdown under log version 5: a *pause*, a constant reduced rate (the *level*), and a
+//! *rise* to the full rate. Only the replay of old log entries uses this.
 //!
-//! `record_refusal` decides whether a refusal (such as a 429) starts another pause. `plan` then computes the level and the rise
-//! that follow it. Both take `recent`, the rate that the vendor accepted just before. The *stated* rate is that of the resource's
-//! limits (`rates.by_limits`). A *lockout* is a pause longer than `LOCKOUT_MIN`.
+//! `record_refusal` decides whether a refusal (such as a 429) starts another pause. `plan` then computes the
+//! level and the rise that follow it. Both take `recent`, the rate that the vendor accepted just before. The
+//! *stated* rate is that of the resource's limits (`rates.by_limits`). A *lockout* is a pause longer than
+//! `LOCKOUT_MIN`.
 //!
-//! The level follows from an `Estimate` of the vendor's rate. Its `cause` says which refusals last corrected it: those of most
-//! calls (`Dense`), of occasional calls (`Thin`), or of a call during a rise (`Rise`). Its `cycle` counts the calls since then.
+//! The level follows from an `Estimate` of the vendor's rate. Its `cause` says which refusals last corrected
+//! it: those of most calls (`Dense`), of occasional calls (`Thin`), or of a call during a rise (`Rise`). Its
+//! `cycle` counts the calls since then.
 
 use minicbor::{Decode, Encode};
 
@@ -37,27 +39,29 @@ const FIRST_LEVEL: Nanos = Nanos::from_secs(3);
 /// A level needs to last only for this many calls for each refusal that the last rise has caused.
 const CALLS_PER_REFUSAL: u64 = 200;
 
-/// A level lasts at most this long for each such refusal, unless it then has fewer than `SLOW_LEVEL_CALLS` calls.
+/// A level lasts at most this long for each such refusal, unless it then has fewer than `SLOW_LEVEL_CALLS`
+/// calls.
 const LEVEL_MAX: Nanos = Nanos::from_secs(25);
 const SLOW_LEVEL_CALLS: u64 = 40;
 
 /// A level may grow to this many times the pause that the last rise has cost.
 const LEVEL_PER_PAUSE: u64 = 15;
 
-/// The vendor's window is taken to be the stated one, but at most this many times as long as the vendor has refused calls.
-/// The first pause usually follows a burst, and so covers more of the window.
+/// The vendor's window is taken to be the stated one, but at most this many times as long as the vendor has
+/// refused calls. The first pause usually follows a burst, and so covers more of the window.
 const WINDOW_PER_PAUSE: u64 = 4;
 const WINDOW_PER_FIRST_PAUSE: u64 = 2;
 
-/// A burst of less than this percentage of the stated amount has probably met another limit, with a shorter window.
+/// A burst of less than this percentage of the stated amount has probably met another limit, with a shorter
+/// window.
 const FILLING_BURST_PERCENT: u32 = 30;
 
 /// A rise begins at a slope that doubles the level in at least this time, and this many calls.
 const DOUBLES_IN: Nanos = Nanos::from_secs(10);
 const RISE_CALLS: u64 = 12;
 
-/// If the vendor has accepted at most one call of the first burst, it was full for a moment or allows no bursts. Neither says that
-/// its rate is low, so the first level is this percentage of the stated rate.
+/// If the vendor has accepted at most one call of the first burst, it was full for a moment or allows no
+/// bursts. Neither says that its rate is low, so the first level is this percentage of the stated rate.
 const TRIAL_PERCENT: u32 = 70;
 
 /// If that trial fails, the estimate is this percentage of what the vendor has just accepted.
@@ -84,7 +88,8 @@ pub(in crate::state) struct Pacer {
     level_ends: ClusterTime,
     #[n(6)]
     forgotten_at: ClusterTime,
-    /// The time over which the vendor seems to count. It is a second until the vendor has refused calls for longer.
+    /// The time over which the vendor seems to count. It is a second until the vendor has refused calls for
+    /// longer.
     #[n(7)]
     window: Nanos,
     /// The refusals that began this cycle, including those of calls in flight and of probes.
@@ -137,13 +142,15 @@ impl Pacer {
         self.forgotten_at <= now
     }
 
-    /// Counts the refusal of a call that was in flight when the pause began. Returns whether the pace has yet to begin.
+    /// Counts the refusal of a call that was in flight when the pause began. Returns whether the pace has yet
+    /// to begin.
     pub(super) fn refused_in_flight(&mut self) -> bool {
         self.refusal_count += 1;
         self.probe.is_none()
     }
 
-    /// Counts the refusal of a call that was granted after the pause. Returns `None` unless it starts another pause.
+    /// Counts the refusal of a call that was granted after the pause. Returns `None` unless it starts another
+    /// pause.
     pub(super) fn record_refusal(
         &mut self,
         pace: &mut Option<Pace>,
@@ -152,7 +159,8 @@ impl Pacer {
         refusal: Refusal,
         now: ClusterTime,
     ) -> Option<()> {
-        // The vendor has refused even the first call after the pause. Pause for twice as long, unless that may be chance.
+        // The vendor has refused even the first call after the pause. Pause for twice as long, unless that
+        // may be chance.
         if refusal.permit.is_some() && self.probe == refusal.permit {
             let may_be_chance = self.refusal_count == 1 && self.estimate.expects_refusals();
             let pause =
@@ -197,7 +205,8 @@ impl Pacer {
                 *pace = Some(self.start_pace_at(now, rates, refusal.cost));
                 None
             }
-            // The few calls that pass have taken the places of other users' calls. They say nothing about the rate.
+            // The few calls that pass have taken the places of other users' calls. They say nothing about the
+            // rate.
             (Finding::Corrected(ended), Some(burst)) if ended.is_mostly_refused() => {
                 self.estimate = Estimate::new(burst.mean, Cause::Dense, now);
                 (self.refusal_count, self.window, self.after_lockout, self.is_first_estimate) =
@@ -207,7 +216,8 @@ impl Pacer {
                     self.paused_until.max(burst.leaves_at.min(now + rates.rules.longest_wait));
                 Some(())
             }
-            // Begin the next cycle. If the ended cycle followed a long pause, keep its calls, from which `plan` infers the window.
+            // Begin the next cycle. If the ended cycle followed a long pause, keep its calls, from which
+            // `plan` infers the window.
             (Finding::Corrected(mut ended), _) => {
                 let was_locked_out = self.paused_until.since(ended.since) > LOCKOUT_MIN;
                 let has_filled = was_locked_out && ended.accepted > 0 && !ended.is_often_refused();
@@ -220,7 +230,8 @@ impl Pacer {
         }
     }
 
-    /// Returns the pace that follows the pause. Refusals during the pause, and a longer pause, correct the estimate.
+    /// Returns the pace that follows the pause. Refusals during the pause, and a longer pause, correct the
+    /// estimate.
     pub(super) fn plan(
         &mut self,
         (rates, recent): (Rates, u64),
@@ -229,7 +240,8 @@ impl Pacer {
         now: ClusterTime,
     ) -> Pace {
         let Estimate { rate, cause, cycle, is_spaced, .. } = &mut self.estimate;
-        // Revise the first estimate while the calls before the pause are still stored, which is for a little more than a window.
+        // Revise the first estimate while the calls before the pause are still stored, which is for a little
+        // more than a window.
         if self.is_first_estimate && *cause == Cause::Dense && now.since(cycle.since) <= rates.window {
             let trial = share(rates.by_limits.unwrap_or_default(), TRIAL_PERCENT);
             let one_call = per_second(cost, rates.window);
@@ -243,7 +255,8 @@ impl Pacer {
             let times = if self.is_first_estimate { WINDOW_PER_FIRST_PAUSE } else { WINDOW_PER_PAUSE };
             self.window = self.window.max(rates.window.min(Nanos(paused.0.saturating_mul(times))));
         }
-        // One long pause may be an outage. A second shows a long window, which the calls between the two have filled.
+        // One long pause may be an outage. A second shows a long window, which the calls between the two have
+        // filled.
         if let Some(filling) = self.after_lockout.filter(|_| paused > LOCKOUT_MIN) {
             self.window = self.window.max(paused.min(WINDOW_MAX));
             let proven = if let Cause::Rise { from, .. } = *cause { from } else { 0 };
@@ -253,7 +266,8 @@ impl Pacer {
         self.start_pace_at(self.paused_until, rates, cost)
     }
 
-    /// The estimate's level, raised to the resource's floor if that is set above `FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT`.
+    /// The estimate's level, raised to the resource's floor if that is set above
+    /// `FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT`.
     fn level(&self, rates: Rates) -> u64 {
         let floor = Some(rates.rules.pace_floor_percent)
             .filter(|floor| *floor > FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT);
@@ -261,7 +275,8 @@ impl Pacer {
         self.estimate.level().max(floor)
     }
 
-    /// After a few refusals, a pause only leaves out calls of this cost, which makes room in a window that is just full.
+    /// After a few refusals, a pause only leaves out calls of this cost, which makes room in a window that is
+    /// just full.
     fn first_pause(&self, cost: u64) -> Nanos {
         match self.estimate.cause {
             Cause::Dense => PAUSE,
@@ -287,15 +302,15 @@ impl Pacer {
         now: ClusterTime,
     ) -> Option<u64> {
         let at = Some(refusal.granted_at.unwrap_or(now)).filter(|at| *at >= self.level_ends)?;
-        // A pace that has ended has passed the full rate. If callers have used it, the vendor may have refused only the bursts that
-        // followed.
+        // A pace that has ended has passed the full rate. If callers have used it, the vendor may have
+        // refused only the bursts that followed.
         let Some(pace) = pace.filter(|pace| !pace.is_over(at)) else {
             let was_used = self.estimate.cycle.mean(now) >= self.level(rates);
             let has_held = was_used && self.estimate.false_peak().is_none();
             return Some(rates.by_limits.filter(|_| has_held).unwrap_or(recent));
         };
-        // The vendor counts a whole window, or the gap before a call. The rate in the middle of that time has filled it. A
-        // window of a second is only assumed, so less lag is enough.
+        // The vendor counts a whole window, or the gap before a call. The rate in the middle of that time has
+        // filled it. A window of a second is only assumed, so less lag is enough.
         let lag = if self.window > PAUSE { self.window.0 / 2 } else { PAUSE.0 / 3 };
         let earlier = Nanos(lag).max(time_for(refusal.cost, self.estimate.rate));
         let peak = pace.rate(at - earlier).min(rates.by_limits.unwrap_or(u64::MAX).max(recent));
@@ -321,17 +336,20 @@ impl Pacer {
         Nanos(doubled.min(enough.max(first))).min(rates.rules.pace_recovery)
     }
 
-    /// Returns a pace that begins at `from` and rises when the level ends. Also sets when this cycle is forgotten.
+    /// Returns a pace that begins at `from` and rises when the level ends. Also sets when this cycle is
+    /// forgotten.
     fn start_pace_at(&mut self, from: ClusterTime, rates: Rates, cost: u64) -> Pace {
         let level = self.level(rates);
         let full = rates.by_limits.unwrap_or_default().max(level.saturating_add(level.div_ceil(8)));
-        // The first burst may have met a crowd of other users' calls, so the rise from its estimate is twice as fast.
+        // The first burst may have met a crowd of other users' calls, so the rise from its estimate is twice
+        // as fast.
         let is_guess = self.is_first_estimate && self.estimate.cause == Cause::Dense;
         let doubles_in = Nanos(DOUBLES_IN.0 >> u32::from(is_guess))
             .max(self.window)
             .max(time_for(RISE_CALLS * cost, level));
-        // A token bucket accepts a rise for a while, so a rise that is steep before its usual end would hide the bucket's rate again.
-        // A false peak is a rate that the vendor accepted during a rise, although it then refused a level just below it.
+        // A token bucket accepts a rise for a while, so a rise that is steep before its usual end would hide
+        // the bucket's rate again. A false peak is a rate that the vendor accepted during a rise, although it
+        // then refused a level just below it.
         let known = self.estimate.false_peak().unwrap_or_default();
         let steep_from = level.saturating_add(level.div_ceil(2)).max(known.saturating_add(known / 4));
         let doubles_in = doubles_in.min(rates.rules.pace_recovery);
@@ -345,7 +363,8 @@ impl Pacer {
     }
 }
 
-/// Whether the burst is large enough to have filled the vendor's window, and stays there for longer than an ordinary pause.
+/// Whether the burst is large enough to have filled the vendor's window, and stays there for longer than an
+/// ordinary pause.
 fn fills_window(burst: Burst, rates: Rates, now: ClusterTime) -> bool {
     let is_large = rates.by_limits.is_some_and(|full| burst.mean >= share(full, FILLING_BURST_PERCENT));
     is_large && burst.leaves_at.since(now) > LOCKOUT_MIN

@@ -1,22 +1,26 @@
 //! Estimates the rate that the vendor accepts. Only the replay of log version 5 uses this.
 //!
-//! Permits are granted at a *level* just below the estimate, and then in a *rise* that tests higher rates. `record_refusal`
-//! collects refusals (such as 429s) until they allow a conclusion. A refused rise confirms or raises the estimate. Refusals at
-//! the level lower it: sharply if they are *dense* (most calls), and in small steps if they are *thin* (occasional).
+//! Permits are granted at a *level* just below the estimate, and then in a *rise* that tests higher rates.
+//! `record_refusal` collects refusals (such as 429s) until they allow a conclusion. A refused rise confirms
+//! or raises the estimate. Refusals at the level lower it: sharply if they are *dense* (most calls), and in
+//! small steps if they are *thin* (occasional).
 //!
 //! A *cycle* is the time between two corrections of the estimate, and
 //! its *mean* is the rate that the vendor accepted in it. `share(rate, n)` is `n` percent of a rate.
 //!
 //! Four kinds of vendor mislead the estimate:
 //!
-//! - **A token bucket** accepts a rise beyond its rate, so the next level is too high. But the bucket is empty at each refusal, so
-//!   the mean rate between refusals is its true rate, and later rises to the same peak prove nothing.
-//! - **A vendor without bursts** counts the gap between two calls. Jitter causes a few refusals just below its rate, and it
-//!   refuses every second call just above it. So the mean rate says little, and the level moves in small steps.
-//! - **Other users of the account** cause a refusal now and then. The level then becomes a whole number of calls per window. A pace
-//!   of 6.3 calls sometimes needs room for 7, whereas with 6 each call takes the place of one that has just left the window.
-//! - **Random refusals** go on even at a whole level that is well below the rate that the vendor has sustained. Their share is
-//!   *noise*, and only refusals beyond it count.
+//! - **A token bucket** accepts a rise beyond its rate, so the next level is too high. But the bucket is
+//!   empty at each refusal, so the mean rate between refusals is its true rate, and later rises to the same
+//!   peak prove nothing.
+//! - **A vendor without bursts** counts the gap between two calls. Jitter causes a few refusals just below
+//!   its rate, and it refuses every second call just above it. So the mean rate says little, and the level
+//!   moves in small steps.
+//! - **Other users of the account** cause a refusal now and then. The level then becomes a whole number of
+//!   calls per window. A pace of 6.3 calls sometimes needs room for 7, whereas with 6 each call takes the
+//!   place of one that has just left the window.
+//! - **Random refusals** go on even at a whole level that is well below the rate that the vendor has
+//!   sustained. Their share is *noise*, and only refusals beyond it count.
 
 use minicbor::{Decode, Encode};
 
@@ -26,7 +30,8 @@ use crate::{model::ClusterTime, state::health::rates::share};
 /// The level, in percent of the accepted rate. The margin allows for jitter.
 const LEVEL_PERCENT: u32 = 95;
 
-/// Replaces `LEVEL_PERCENT` for a whole level. Other users can take a call's place during the margin, so it is smaller.
+/// Replaces `LEVEL_PERCENT` for a whole level. Other users can take a call's place during the margin, so it
+/// is smaller.
 const WHOLE_LEVEL_PERCENT: u32 = 97;
 
 /// The estimate is rounded up if it lacks at most this percentage of a call per window.
@@ -50,13 +55,15 @@ const NOISE_MAX: u64 = 200;
 const DENSE_SHARE: u64 = 400;
 const DENSE_REFUSALS: u64 = 4;
 
-/// A sample of thin refusals is complete with `THIN` refusals and this many calls. Fewer refusals can be chance.
+/// A sample of thin refusals is complete with `THIN` refusals and this many calls. Fewer refusals can be
+/// chance.
 const SAMPLE_CALLS: u64 = 20;
 
 /// A sample of thin refusals lowers the estimate at most to this percentage of the level.
 const LOWERED_PERCENT_MIN: u32 = 75;
 
-/// At a vendor without bursts, the estimate falls at most to these percentages, after a few refusals and after many.
+/// At a vendor without bursts, the estimate falls at most to these percentages, after a few refusals and
+/// after many.
 const SPACED_PERCENT_MIN: u32 = 95;
 const SPACED_OFTEN_PERCENT_MIN: u32 = 90;
 
@@ -66,7 +73,8 @@ const SMALL_EXCESS_PERCENT: u32 = 35;
 /// The means of two cycles are the same if they differ by at most this percentage.
 const SAME_MEAN_PERCENT: u32 = 4;
 
-/// A mean below this percentage of the level is the vendor's rate if this many further cycles have had the same mean.
+/// A mean below this percentage of the level is the vendor's rate if this many further cycles have had the
+/// same mean.
 const REPEATS: u32 = 2;
 const REPEATED_PERCENT_MAX: u32 = 85;
 
@@ -98,7 +106,8 @@ pub(super) struct Estimate {
     /// That first refusal came after the pace had risen.
     #[n(4)]
     is_sample_of_rise: bool,
-    /// The refusals beyond the tolerated share. Each refusal adds `ONE_REFUSAL`, and each grant subtracts that share.
+    /// The refusals beyond the tolerated share. Each refusal adds `ONE_REFUSAL`, and each grant subtracts
+    /// that share.
     #[n(5)]
     score: u64,
     /// The refusals beyond `DENSE_SHARE`.
@@ -113,7 +122,8 @@ pub(super) struct Estimate {
     /// Set after thin refusals.
     #[n(9)]
     whole: Option<WholeLevels>,
-    /// The share of the calls that the vendor refuses at any rate, in thousandths. 0 unless random refusals were detected.
+    /// The share of the calls that the vendor refuses at any rate, in thousandths. 0 unless random refusals
+    /// were detected.
     #[n(10)]
     noise: u64,
     /// The vendor seems to count the gap between calls, so whole levels do not help.
@@ -274,7 +284,8 @@ impl Estimate {
         let is_repeated =
             self.record_cycle_mean(mean) >= REPEATS && mean < share(observed.level, REPEATED_PERCENT_MAX);
         match (observed.peak, self.whole) {
-            // A bucket refills during each wait that it names. So even a level that is far too high has only thin refusals.
+            // A bucket refills during each wait that it names. So even a level that is far too high has only
+            // thin refusals.
             (None, _) if is_repeated && observed.names_wait && !self.is_spaced && self.noise == 0 => {
                 *self = Estimate {
                     false_peak: Some((observed.level, 0)),
@@ -308,7 +319,8 @@ impl Estimate {
         [&mut self.cycle, &mut self.sample].into_iter().chain(self.whole.as_mut().map(|it| &mut it.calls))
     }
 
-    /// The rate of one call per window, if the level is a multiple of it. Below two calls, rounding would cost too much.
+    /// The rate of one call per window, if the level is a multiple of it. Below two calls, rounding would
+    /// cost too much.
     fn whole_step(&self) -> Option<u64> {
         self.whole.map(|whole| whole.step.max(1)).filter(|step| self.rate / step >= 2 && !self.is_spaced)
     }
@@ -317,7 +329,8 @@ impl Estimate {
         matches!(self.cause, Cause::Rise { .. })
     }
 
-    /// Whether the sample has only the few refusals that jitter or other users cause at any level. A rise then starts its own sample.
+    /// Whether the sample has only the few refusals that jitter or other users cause at any level. A rise
+    /// then starts its own sample.
     fn is_sample_stray(&self) -> bool {
         let are_expected = self.is_spaced || self.whole.is_some() && self.was_raised();
         are_expected && !self.is_sample_of_rise && self.noise == 0 && self.score <= (THIN - 1) * ONE_REFUSAL
@@ -331,7 +344,8 @@ impl Estimate {
         self.last_mean.1
     }
 
-    /// Whether the sample has enough refusals to correct the estimate. The more refusals chance can explain, the more it needs.
+    /// Whether the sample has enough refusals to correct the estimate. The more refusals chance can explain,
+    /// the more it needs.
     fn is_sample_complete(&self) -> bool {
         let Sample { granted, refused, .. } = self.sample;
         match self.noise {
@@ -362,7 +376,8 @@ impl Estimate {
             None => self.sample.mean(now).clamp(share(level, least), level),
         };
         let whole = self.whole.get_or_insert(WholeLevels { step, sustained: 0, calls: Sample::after(now) });
-        // A cycle after dense refusals begins with a long pause, so its mean says less than that of the latest calls.
+        // A cycle after dense refusals begins with a long pause, so its mean says less than that of the
+        // latest calls.
         let latest = if self.cause == Cause::Dense { self.sample.mean(now) } else { 0 };
         whole.sustained = whole.sustained.max(self.cycle.mean(now).max(latest).min(level));
         self.lower(rate, Cause::Thin);
@@ -372,8 +387,8 @@ impl Estimate {
     fn lower(&mut self, mut rate: u64, cause: Cause) {
         if let Cause::Rise { peak, from } = self.cause {
             self.false_peak = Some((peak, 0));
-            // A vendor without bursts refuses every second call just above its limit, and others ask for pauses. So the mean can be
-            // far below the rate that held.
+            // A vendor without bursts refuses every second call just above its limit, and others ask for
+            // pauses. So the mean can be far below the rate that held.
             if from < share(self.rate, 100 - CREEP_PERCENT as u32) {
                 rate = rate.max(match cause {
                     _ if self.sample.is_often_refused() => from,
@@ -388,8 +403,9 @@ impl Estimate {
     /// Corrects the rate after a refused rise. The level before it held, so the rate never falls.
     fn correct_after_rise(&mut self, peak: u64, Observed { step, full, .. }: Observed, now: ClusterTime) {
         let (from, mean) = (self.rate, self.cycle.mean(now));
-        // Other users end most rises early, so the peak understates their room. The next whole level is therefore tried, unless a
-        // higher level has failed and this one had no refusal, as at a fixed limit. The first estimate is doubted in the same way.
+        // Other users end most rises early, so the peak understates their room. The next whole level is
+        // therefore tried, unless a higher level has failed and this one had no refusal, as at a fixed limit.
+        // The first estimate is doubted in the same way.
         let was_clean = self.cycle.refused == self.sample.refused;
         if self.cause == Cause::Dense && self.false_peak.is_none() && self.confirmations == 0 {
             match from / step.max(1) {
@@ -401,7 +417,8 @@ impl Estimate {
                 }
             }
         }
-        // A rise that has passed the next level also speaks for it, unless it has only emptied a bucket far below the stated rate.
+        // A rise that has passed the next level also speaks for it, unless it has only emptied a bucket far
+        // below the stated rate.
         let has_passed = |step: u64| {
             peak >= self.rounded().saturating_add(step)
                 && self.confirmations <= DOUBTED_RISES
@@ -421,12 +438,14 @@ impl Estimate {
                 peak.min(from.saturating_add(creep)).max(mean)
             }
         });
-        // A gain of more than a quarter means that the limit has changed, so earlier findings no longer apply.
+        // A gain of more than a quarter means that the limit has changed, so earlier findings no longer
+        // apply.
         match self.rate > from.saturating_add(from / 4) {
             true => (self.confirmations, self.false_peak) = (0, None),
             false => self.confirmations = self.confirmations.saturating_add(1),
         }
-        // A vendor that has accepted nearly the full rate has refused only bursts, and needs the wider margin.
+        // A vendor that has accepted nearly the full rate has refused only bursts, and needs the wider
+        // margin.
         let has_no_other_users = was_clean && (self.cycle.granted > CLEAN_CALLS || self.rounded() >= full);
         self.whole.take_if(|_| has_no_other_users);
         if let Some(whole) = &mut self.whole {

@@ -1,11 +1,13 @@
 //! Finds the rate that a vendor really accepts, and keeps the pace just below it. Only the replay of log
 //! version 5 uses this. The entry point is `back_off`, which handles a refusal.
 //!
-//! A single refusal is noise. Several close together (`load.rs`) start a cycle, like BBR's cruising and probing (Cardwell et al.,
-//! 2016, "BBR: Congestion-based congestion control"):
+//! A single refusal is noise. Several close together (`load.rs`) start a cycle, like BBR's cruising and
+//! probing (Cardwell et al., 2016, "BBR: Congestion-based congestion control"):
 //!
-//! 1. **Pause**, for longer each time that the vendor also refuses the first call after it, or until a burst has left its window.
-//! 2. **Stay level**, evenly spaced and a little below the rate that the vendor accepted. Further refusals lower the level.
+//! 1. **Pause**, for longer each time that the vendor also refuses the first call after it, or until a burst
+//!    has left its window.
+//! 2. **Stay level**, evenly spaced and a little below the rate that the vendor accepted. Further refusals
+//!    lower the level.
 //! 3. **Rise** to the full rate. A refusal ends the rise, and the next level lasts longer.
 //!
 //! `cycle.rs` has the times of these steps, and `estimate.rs` has their rate.
@@ -72,9 +74,11 @@ impl Refusal {
 }
 
 impl Condition {
-    /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces it.
+    /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces
+    /// it.
     ///
-    /// `last_granted` is the newest permit. A pause saves it in `lowered_after`, to recognize the calls that were in flight.
+    /// `last_granted` is the newest permit. A pause saves it in `lowered_after`, to recognize the calls that
+    /// were in flight.
     pub fn back_off(
         &mut self,
         rates: Rates,
@@ -101,7 +105,8 @@ impl Condition {
             None => self.pacer.as_ref().is_some_and(|pacer| now < pacer.paused_until),
         };
         if was_in_flight {
-            // The call was granted before the pause, so it starts no new pause. It only corrects a pace that has yet to begin.
+            // The call was granted before the pause, so it starts no new pause. It only corrects a pace that
+            // has yet to begin.
             if self.pacer.as_mut().is_some_and(|pacer| pacer.refused_in_flight()) {
                 self.set_pace_after_pause(rates, refusal.cost, now);
             }
@@ -124,20 +129,23 @@ impl Condition {
         self.set_pace_after_pause(rates, refusal.cost, now)
     }
 
-    /// Counts a refusal at the full rate. Returns the accepted rate if there have been several close together.
+    /// Counts a refusal at the full rate. Returns the accepted rate if there have been several close
+    /// together.
     fn first_estimate(
         &mut self,
         (rates, accepted_rate): (Rates, u64),
         refusal: Refusal,
         now: ClusterTime,
     ) -> Option<Estimate> {
-        // One call that is refused again and again must not slow down all others. Fewer than `THIN` refusals can be chance.
+        // One call that is refused again and again must not slow down all others. Fewer than `THIN` refusals
+        // can be chance.
         if refusal.is_retry && self.load.refusals(rates.window, now) < THIN {
             return None;
         }
         self.load.record_refusal(refusal.cost, refusal.granted_at, rates.window, now);
         let since = self.load.cluster_since(now)?;
-        // Refusals that are spread over more than a window are *thin* (occasional). Otherwise they are *dense*.
+        // Refusals that are spread over more than a window are *thin* (occasional). Otherwise they are
+        // *dense*.
         Some(match self.load.mean_rate(since, now).filter(|_| now.since(since) > rates.window) {
             Some(mean) => {
                 let most = rates.by_limits.map_or(u64::MAX, |full| share(full, THIN_PERCENT_MAX));
@@ -147,7 +155,8 @@ impl Condition {
         })
     }
 
-    /// The rate that the vendor accepted before a pause that ends at `until`. If it accepted nothing, the floor of the pace.
+    /// The rate that the vendor accepted before a pause that ends at `until`. If it accepted nothing, the
+    /// floor of the pace.
     fn recent_rate(&self, rates: Rates, until: ClusterTime, now: ClusterTime) -> u64 {
         let full = rates.by_limits.unwrap_or_default().max(self.throughput.rate(now));
         let accepted = self.load.accepted_rate(rates.window, until);

@@ -9,7 +9,8 @@ use crate::{model::ClusterTime, state::health::rates::per_second};
 /// Fewer refusals than this can be chance.
 pub(super) const THIN: u64 = 3;
 
-/// The vendor refuses about every second call if it refuses such a percentage. A full window refuses all calls for a while.
+/// The vendor refuses about every second call if it refuses such a percentage. A full window refuses all
+/// calls for a while.
 const EVERY_SECOND_PERCENT: RangeInclusive<u64> = 45..=65;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]

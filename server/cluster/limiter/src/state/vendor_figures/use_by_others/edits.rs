@@ -1,5 +1,5 @@
-//! Keeps the use of a limit by programs outside Tollgate refundable across an edit of the resource. That use is taken out of the
-//! counters before the edit, and debited again afterwards.
+//! Keeps the use of a limit by programs outside Tollgate refundable across an edit of the resource. That use
+//! is taken out of the counters before the edit, and debited again afterwards.
 
 use crate::{
     model::{Label, Resource, Stamp},
@@ -14,9 +14,9 @@ pub(in crate::state) struct DetachedUse {
 }
 
 impl ResourceState {
-    /// Takes the use by others out of the limits that the definition `new` changes or removes. A `Debit` refers to a position in
-    /// its counter, so it could not be refunded after an edit has rebuilt the counter. Call
-    /// [`restore_use_by_others`](Self::restore_use_by_others) after the edit.
+    /// Takes the use by others out of the limits that the definition `new` changes or removes. A `Debit`
+    /// refers to a position in its counter, so it could not be refunded after an edit has rebuilt the
+    /// counter. Call [`restore_use_by_others`](Self::restore_use_by_others) after the edit.
     pub(in crate::state) fn set_aside_use_by_others(
         &mut self,
         new: &Resource,
@@ -46,8 +46,8 @@ impl ResourceState {
         set_aside
     }
 
-    /// Debits the use by others again from the limits that have survived an edit, as far as they have room. A new limit learns
-    /// that use from the next figures.
+    /// Debits the use by others again from the limits that have survived an edit, as far as they have room. A
+    /// new limit learns that use from the next figures.
     pub(in crate::state) fn restore_use_by_others(&mut self, set_aside: Vec<DetachedUse>, now: Stamp) {
         for DetachedUse { limit, scope_value, amount } in set_aside {
             let Some(limit_index) = self.position(limit) else { continue };

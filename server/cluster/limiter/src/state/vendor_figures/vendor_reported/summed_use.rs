@@ -1,5 +1,6 @@
-//! The use of a limit by programs outside Tollgate, as log versions before 6 store it: one sum per period, which cannot be
-//! refunded. Old Raft log entries must replay with this behaviour. Later versions use `use_by_others.rs`.
+//! The use of a limit by programs outside Tollgate, as log versions before 6 store it: one sum per period,
+//! which cannot be refunded. Old Raft log entries must replay with this behaviour. Later versions use
+//! `use_by_others.rs`.
 
 use super::VendorReported;
 use crate::model::{ClusterTime, Label, Nanos, PermitId};
@@ -35,11 +36,13 @@ impl VendorReported {
         sums
     }
 
-    /// Handles a vendor response which shows that programs outside Tollgate have used `amount` of the limit. Returns how much of
-    /// that amount to debit. `permit` is the permit of the call that received the response. Only older log versions call this.
+    /// Handles a vendor response which shows that programs outside Tollgate have used `amount` of the limit.
+    /// Returns how much of that amount to debit. `permit` is the permit of the call that received the
+    /// response. Only older log versions call this.
     ///
-    /// At most `cap` is debited per `period`. However, if `may_confirm` is set and two reports in a row exceed that cap, the
-    /// second is debited in full. Returns 0 if a newer permit's response was already handled, or if the table is full.
+    /// At most `cap` is debited per `period`. However, if `may_confirm` is set and two reports in a row
+    /// exceed that cap, the second is debited in full. Returns 0 if a newer permit's response was already
+    /// handled, or if the table is full.
     pub(crate) fn add_summed_use(
         &mut self,
         scope_value: &Label,

@@ -1,7 +1,7 @@
 //! Feedback about vendor responses, tested against the real limiter.
 //!
-//! The node responds with its interpretation of the feedback. `limited` means that the vendor refused the call because of a rate
-//! limit.
+//! The node responds with its interpretation of the feedback. `limited` means that the vendor refused the
+//! call because of a rate limit.
 
 mod operations;
 mod presets;
@@ -414,6 +414,7 @@ async fn each_streamed_release_is_interpreted_with_the_feedback_rules_of_its_own
         }));
     }
 
-    // `Ok(true)` means that the full wait of 100 s applies. `stripe/acme` caps it at its `longest_wait` of 2 s.
+    // `Ok(true)` means that the full wait of 100 s applies. `stripe/acme` caps it at its `longest_wait` of 2
+    // s.
     assert_eq!(waits, [(0, Ok(false)), (1, Ok(true)), (2, Err("PERMIT_NOT_FOUND".to_owned()))].into());
 }

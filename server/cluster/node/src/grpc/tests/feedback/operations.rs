@@ -1,4 +1,5 @@
-//! Tests reports of a vendor's 429 that name no permit. The report's own operation then decides which calls must wait.
+//! Tests reports of a vendor's 429 that name no permit. The report's own operation then decides which calls
+//! must wait.
 
 use super::*;
 
@@ -70,7 +71,8 @@ async fn a_throttled_operation_resumes_at_a_reduced_rate_when_retry_after_has_el
     // The search limit is no longer blocked (`held_for`), and the daily limit has no reduced rate (`pace`).
     assert_eq!((search.held_for, daily.pace), (None, None));
 
-    // The ramp-up lasts half of the wait (1 s plus up to 10% jitter), and grants the limit's five calls in that time. That is 9
-    // to 10 calls a second on average, so the rate ends at about twice that. The field is in millionths.
+    // The ramp-up lasts half of the wait (1 s plus up to 10% jitter), and grants the limit's five calls in
+    // that time. That is 9 to 10 calls a second on average, so the rate ends at about twice that. The field
+    // is in millionths.
     assert!((18_000_000..=20_000_000).contains(&search.pace.unwrap().full_micros_per_second));
 }

@@ -135,7 +135,8 @@ async fn a_call_is_charged_the_configured_cost_of_its_operation() {
         }
     };
 
-    // The preset allows 600 a minute. `list/501` costs 30, and an operation without a configured cost costs 1.
+    // The preset allows 600 a minute. `list/501` costs 30, and an operation without a configured cost
+    // costs 1.
     assert_eq!(available_after(request("list/501", None)).await, 570);
     assert_eq!(available_after(request("people", None)).await, 569);
 
@@ -226,8 +227,8 @@ async fn feedback_without_an_error_code_uses_the_body_field_that_the_vendor_pres
 
 #[tokio::test]
 async fn a_release_fails_if_the_resources_feedback_rules_cannot_be_fetched() {
-    // Fail the first query for the resource's feedback rules. After `NotLeader`, the node asks the leader and the release
-    // succeeds. After `Overloaded`, the release fails and the client must repeat it.
+    // Fail the first query for the resource's feedback rules. After `NotLeader`, the node asks the leader and
+    // the release succeeds. After `Overloaded`, the release fails and the client must repeat it.
     let overloaded = ReplicaError::Overloaded { retry_after: Nanos::from_millis(50) };
     for (refusal, expected_error) in [
         (ReplicaError::NotLeader { leader: Some(NODE_ID) }, None),

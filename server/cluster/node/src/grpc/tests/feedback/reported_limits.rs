@@ -1,7 +1,8 @@
 //! Limits, remaining amounts and costs that vendors report in headers.
 //!
-//! `RESOURCES` has `hubspot/acme` and `salesloft/acme` from their presets. A resource's `tightened` lists the limits for which
-//! the vendor reported another amount: `defined` is the definition's amount, `told` the vendor's, and `amount` the one in force.
+//! `RESOURCES` has `hubspot/acme` and `salesloft/acme` from their presets. A resource's `tightened` lists the
+//! limits for which the vendor reported another amount: `defined` is the definition's amount, `told` the
+//! vendor's, and `amount` the one in force.
 
 use super::*;
 

@@ -1,6 +1,8 @@
-//! Authorises each call that needs the leader, notes its caller for the audit log, and passes it to the code that handles it.
+//! Authorises each call that needs the leader, notes its caller for the audit log, and passes it to the code
+//! that handles it.
 //!
-//! A command, such as a permit request, then waits for the next log entry. A query waits until a quorum has confirmed that this node still leads.
+//! A command, such as a permit request, then waits for the next log entry. A query waits until a quorum has
+//! confirmed that this node still leads.
 
 mod operation_names;
 
@@ -40,7 +42,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Authorises a call for the token `id`. Also rejects a request that may wait if its team already fills its share of the waiting queue.
+    /// Authorises a call for the token `id`. Also rejects a request that may wait if its team already fills
+    /// its share of the waiting queue.
     fn authorise(&self, node: &Node<C>, id: TokenId, call: Call, now: WallTime) -> Result<Call, Rejection> {
         let call = node.access().authorise(id, call, now)?;
         if call.wait().is_some() {
@@ -78,8 +81,8 @@ impl<C> Leader<C> {
                 let is_queued = self.proxies.queue_request(&request, now.monotonic);
                 node.reply(open.caller, Ok(Reply::ProxiesAsked(is_queued)));
             }
-            // Allow a leadership transfer even when disk space is low: it writes nothing to this disk, and moves the load to a
-            // node with space.
+            // Allow a leadership transfer even when disk space is low: it writes nothing to this disk, and
+            // moves the load to a node with space.
             Call::TransferLeadership(to) => {
                 let to = (to != raft::INVALID_ID).then_some(to);
                 self.transfer_leadership(node, to, open.caller)
@@ -109,8 +112,9 @@ impl<C> Leader<C> {
                 let worker = session.map(|session| Worker { team, session });
                 self.queue_client_command(node, command, worker, open, now);
             }
-            // These variants cannot occur here: `OfToken` and `OfActor` are already unwrapped, and any node handles
-            // `CountWork`. If a malformed call nests its wrappers, it is rejected like a call with an invalid token.
+            // These variants cannot occur here: `OfToken` and `OfActor` are already unwrapped, and any node
+            // handles `CountWork`. If a malformed call nests its wrappers, it is rejected like a call with an
+            // invalid token.
             Call::OfToken { .. } | Call::OfActor { .. } | Call::CountWork(_) => {
                 node.reply(open.caller, Err(ReplicaError::TokenEnded))
             }

@@ -1,5 +1,5 @@
-//! Normalises operation names to the spelling in the resource's definition, for example `Search` to `search`. Unknown operations
-//! are reported, because such a call may have bypassed a limit.
+//! Normalises operation names to the spelling in the resource's definition, for example `Search` to `search`.
+//! Unknown operations are reported, because such a call may have bypassed a limit.
 
 use std::sync::Arc;
 
@@ -45,8 +45,9 @@ fn normalise_acquire<C>(node: &mut Node<C>, acquire: &mut Arc<Acquire>) {
     }
 }
 
-/// Returns the spelling of `operation` in the resource's definition, such as `search` for `Search`. Returns `None` if the
-/// spelling already matches or the operation is unknown. Also reports an unknown operation to monitoring.
+/// Returns the spelling of `operation` in the resource's definition, such as `search` for `Search`. Returns
+/// `None` if the spelling already matches or the operation is unknown. Also reports an unknown operation to
+/// monitoring.
 fn correct_or_report<C>(node: &mut Node<C>, resource: &ResourceName, operation: &Label) -> Option<Label> {
     match node.machine.limiter().spelling(resource, operation) {
         Spelling::Accepted => None,

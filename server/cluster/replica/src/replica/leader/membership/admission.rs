@@ -1,14 +1,15 @@
 //! The leader assigns ids to new nodes, and promotes learners to voters once they have caught up.
 //!
-//! A node that has lost its disk returns at its old address without an id. It becomes a learner with a new id, and one joint
-//! change then swaps it for the voter at that address. The shared address is the only record of the pending swap, so the next
-//! leader can complete it.
+//! A node that has lost its disk returns at its old address without an id. It becomes a learner with a new
+//! id, and one joint change then swaps it for the voter at that address. The shared address is the only
+//! record of the pending swap, so the next leader can complete it.
 //!
-//! **Invariant:** this module removes a member only in a change that adds another member at the same address, and never because
-//! of a timeout alone.
+//! **Invariant:** this module removes a member only in a change that adds another member at the same address,
+//! and never because of a timeout alone.
 //!
-//! **Invariant:** an id is chosen from the applied state while no other change is pending, and a node uses the id only after the
-//! change was applied. So no two data directories ever use the same id, even across changes of leader.
+//! **Invariant:** an id is chosen from the applied state while no other change is pending, and a node uses
+//! the id only after the change was applied. So no two data directories ever use the same id, even across
+//! changes of leader.
 
 use tollgate_limiter::{LogVersion, seeded_bug};
 
@@ -48,8 +49,8 @@ impl<C> Leader<C> {
     }
 }
 
-/// Whether `member` uses an address of `newcomer`. A silent member at the same peer address does not count, because it is
-/// replaced.
+/// Whether `member` uses an address of `newcomer`. A silent member at the same peer address does not count,
+/// because it is replaced.
 fn uses_address_of<C>(node: &Node<C>, member: &Member, newcomer: &Member) -> bool {
     if member.peer_address.eq_ignore_ascii_case(&newcomer.peer_address) {
         !is_silent(node, member.id)
@@ -78,8 +79,8 @@ fn promotion<C>(node: &Node<C>, new: NodeId) -> Option<Change> {
     }
 }
 
-/// Whether a learner is close enough to the end of the log. It must also have acknowledged an entry to this leader, because
-/// with a short log even an unreachable learner is only a few entries behind.
+/// Whether a learner is close enough to the end of the log. It must also have acknowledged an entry to this
+/// leader, because with a short log even an unreachable learner is only a few entries behind.
 fn has_caught_up<C>(node: &Node<C>, id: NodeId) -> bool {
     let last = node.last_index();
     let Some(progress) = node.raw.raft.prs().get(id) else { return false };

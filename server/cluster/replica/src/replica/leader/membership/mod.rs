@@ -1,15 +1,18 @@
-//! Changes of the membership: a new member is a learner, becomes a voter once it has caught up, and can be removed.
+//! Changes of the membership: a new member is a learner, becomes a voter once it has caught up, and can be
+//! removed.
 //!
-//! A change of the voters goes through a joint configuration (Ongaro's dissertation, 4.3), which Raft leaves automatically. A
-//! learner is added or removed in one step. Only one change runs at a time, and ids are never reused.
+//! A change of the voters goes through a joint configuration (Ongaro's dissertation, 4.3), which Raft leaves
+//! automatically. A learner is added or removed in one step. Only one change runs at a time, and ids are
+//! never reused.
 //!
-//! A change is first *proposed*. It is *in force* once it is applied and Raft has left any joint configuration. It is *complete*
-//! when one more entry has committed, and only then does its caller get the reply. Before a removal is proposed, the remaining
-//! voters must prove that they are alive ([`removal`]).
+//! A change is first *proposed*. It is *in force* once it is applied and Raft has left any joint
+//! configuration. It is *complete* when one more entry has committed, and only then does its caller get the
+//! reply. Before a removal is proposed, the remaining voters must prove that they are alive ([`removal`]).
 //!
 //! * [`admission`]: assigns ids to new nodes, and promotes learners, which may replace a voter.
 //! * [`upgrade`]: switches to the highest log version that all members support.
-//! * [`transfer`]: hands over leadership, for example when [`slow_disk`] finds that the leader's own disk delays the cluster.
+//! * [`transfer`]: hands over leadership, for example when [`slow_disk`] finds that the leader's own disk
+//!   delays the cluster.
 
 mod admission;
 mod removal;
@@ -42,8 +45,8 @@ pub struct PendingChange<C> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Proposed,
-    /// The change took effect when the log ended at `last_index`. It is complete when a later entry commits, because a quorum has
-    /// then stored on disk that the change is committed.
+    /// The change took effect when the log ended at `last_index`. It is complete when a later entry commits,
+    /// because a quorum has then stored on disk that the change is committed.
     InForce {
         last_index: u64,
     },
@@ -53,7 +56,8 @@ impl<C> PendingChange<C> {
     /// Whether the change is complete once the log is applied up to `applied_index`.
     fn is_complete_at(&self, applied_index: u64) -> bool {
         let Stage::InForce { last_index } = self.stage else { return false };
-        // Without a caller there is no reply to hold back, so the change is complete as soon as it is in force.
+        // Without a caller there is no reply to hold back, so the change is complete as soon as it is in
+        // force.
         last_index < applied_index || self.caller.is_none()
     }
 }
@@ -77,7 +81,8 @@ impl<C> Leader<C> {
         self.propose_change(node, Change::Add(Member { incarnation: None, ..member }), Some(caller));
     }
 
-    /// Changes a member's addresses. This is proposed as a `Change::Add` of the existing member, which keeps its role.
+    /// Changes a member's addresses. This is proposed as a `Change::Add` of the existing member, which keeps
+    /// its role.
     pub(super) fn move_member(&mut self, node: &mut Node<C>, to: Member, caller: C) {
         let members = &node.machine.members().by_id;
         let conflicts = |other: &&Member| {
@@ -144,11 +149,12 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Replies to the caller of the pending membership change, if applying the log entry at `index` completes that change.
+    /// Replies to the caller of the pending membership change, if applying the log entry at `index` completes
+    /// that change.
     ///
-    /// A change is complete only when one more entry has been committed after it, because a quorum has then stored a commit index
-    /// that covers the change. Without that, a restarted node could fall back to the old configuration, and count a removed
-    /// member towards a quorum.
+    /// A change is complete only when one more entry has been committed after it, because a quorum has then
+    /// stored a commit index that covers the change. Without that, a restarted node could fall back to the
+    /// old configuration, and count a removed member towards a quorum.
     pub(super) fn finish_change(&mut self, node: &mut Node<C>, index: u64) {
         self.record_change_in_force(node, index);
         let Some(done) = self.change.take_if(|pending| pending.is_complete_at(index)) else { return };
@@ -170,8 +176,8 @@ impl<C> Leader<C> {
         node.reply(caller, result.ok_or(ReplicaError::OutcomeUnknown));
     }
 
-    /// If the pending change has taken effect with the entry at `index`, records that, and proposes the empty entry that will
-    /// complete the change.
+    /// If the pending change has taken effect with the entry at `index`, records that, and proposes the empty
+    /// entry that will complete the change.
     fn record_change_in_force(&mut self, node: &mut Node<C>, index: u64) {
         let Some(change) = &mut self.change else { return };
         if change.stage != Stage::Proposed || index < change.index || node.machine.is_joint() {
@@ -181,9 +187,9 @@ impl<C> Leader<C> {
         self.propose_after_change(node);
     }
 
-    /// Proposes an empty log entry after a membership change has taken effect, unless another entry already follows. Writing that
-    /// entry makes a quorum store on disk that the change is committed. Raft drops proposals during a leadership transfer, so
-    /// this is tried again if the transfer fails.
+    /// Proposes an empty log entry after a membership change has taken effect, unless another entry already
+    /// follows. Writing that entry makes a quorum store on disk that the change is committed. Raft drops
+    /// proposals during a leadership transfer, so this is tried again if the transfer fails.
     pub(super) fn propose_after_change(&mut self, node: &mut Node<C>) {
         let change = self.change.as_ref();
         let last = node.last_index();
@@ -194,8 +200,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Rejects the membership change that was proposed at `index`, if any. Called when Raft has replaced the entry with an empty
-    /// entry, which it does while another change is pending.
+    /// Rejects the membership change that was proposed at `index`, if any. Called when Raft has replaced the
+    /// entry with an empty entry, which it does while another change is pending.
     pub(super) fn refuse_dropped_change(&mut self, node: &mut Node<C>, index: u64) {
         if let Some(dropped) = self.change.take_if(|pending| pending.index == index) {
             refuse_as_busy(node, dropped.caller);
@@ -211,8 +217,8 @@ fn raft_change<C>(node: &Node<C>, change: &Change) -> ConfChangeV2 {
         // Adding an existing voter only changes its addresses, so it stays a voter.
         Change::Add(member) if is_voter(&member.id) => (vec![(AddNode, member.id)], false),
         Change::Add(member) => {
-            // If an older learner has the same address, remove it. It is the same machine, which lost its disk before it
-            // became a voter.
+            // If an older learner has the same address, remove it. It is the same machine, which lost its
+            // disk before it became a voter.
             let others = node.machine.members().at(&member.peer_address).map(|other| other.id);
             let lost = others.filter(|id| *id != member.id && !is_voter(id)).map(|id| (RemoveNode, id));
             (lost.chain([(AddLearnerNode, member.id)]).collect(), false)
@@ -229,8 +235,8 @@ fn raft_change<C>(node: &Node<C>, change: &Change) -> ConfChangeV2 {
     });
     let mut raft_change = ConfChangeV2::default();
     raft_change.set_changes(singles.collect());
-    // With `Implicit`, Raft enters a joint configuration and leaves it automatically. With `Auto`, it applies a single step
-    // directly.
+    // With `Implicit`, Raft enters a joint configuration and leaves it automatically. With `Auto`, it applies
+    // a single step directly.
     let transition = if changes_voters { ConfChangeTransition::Implicit } else { ConfChangeTransition::Auto };
     raft_change.set_transition(transition);
     raft_change

@@ -1,8 +1,8 @@
 //! Checks that the cluster keeps its quorum before a member is removed.
 //!
-//! Suppose that node 3 of three is down, and an operator removes node 2. Node 1 could then commit nothing, not even a change that
-//! undoes the mistake. So the leader first proposes an empty log entry, and proposes the removal only when a majority of the
-//! remaining voters has acknowledged that entry.
+//! Suppose that node 3 of three is down, and an operator removes node 2. Node 1 could then commit nothing,
+//! not even a change that undoes the mistake. So the leader first proposes an empty log entry, and proposes
+//! the removal only when a majority of the remaining voters has acknowledged that entry.
 
 use tollgate_limiter::seeded_bug;
 
@@ -14,13 +14,13 @@ use crate::{
     replica::{ELECTION_TICKS, leader::Leader, node::Node},
 };
 
-/// Before a member is removed, the other voters must prove within this many ticks that they are alive, by acknowledging a log
-/// entry. Otherwise the removal is rejected.
+/// Before a member is removed, the other voters must prove within this many ticks that they are alive, by
+/// acknowledging a log entry. Otherwise the removal is rejected.
 const REMOVAL_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
-/// A request to remove a member, which waits for proof that the cluster will keep its quorum. The proof is that a quorum of the
-/// remaining voters acknowledges a log entry that is newer than the request. Recent contact is no proof, because messages from a
-/// node that has just died may still arrive.
+/// A request to remove a member, which waits for proof that the cluster will keep its quorum. The proof is
+/// that a quorum of the remaining voters acknowledges a log entry that is newer than the request. Recent
+/// contact is no proof, because messages from a node that has just died may still arrive.
 pub struct RequestedRemoval<C> {
     pub caller: C,
     id: NodeId,
@@ -30,8 +30,8 @@ pub struct RequestedRemoval<C> {
 }
 
 impl<C> Leader<C> {
-    /// Begins the removal of a member, by proposing an empty log entry that tests which voters are alive. `decide_removal` then
-    /// proposes the removal itself, or rejects it.
+    /// Begins the removal of a member, by proposing an empty log entry that tests which voters are alive.
+    /// `decide_removal` then proposes the removal itself, or rejects it.
     pub fn remove_member(&mut self, node: &mut Node<C>, id: NodeId, caller: C) {
         let members = node.machine.members();
         if members.removed.contains(&id) && !seeded_bug!("removal-is-forgotten") {
@@ -50,7 +50,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Starts the requested removal once the remaining voters are known to form a quorum, or rejects it after a timeout.
+    /// Starts the requested removal once the remaining voters are known to form a quorum, or rejects it after
+    /// a timeout.
     pub fn decide_removal(&mut self, node: &mut Node<C>) {
         let Some(removal) = &self.removal else {
             return;
@@ -73,8 +74,8 @@ impl<C> Leader<C> {
     }
 }
 
-/// Checks that the cluster keeps a quorum if member `id` is removed. Returns an empty list if a majority of the other voters
-/// has acknowledged the log entry at `index`. Otherwise returns the voters that have not.
+/// Checks that the cluster keeps a quorum if member `id` is removed. Returns an empty list if a majority of
+/// the other voters has acknowledged the log entry at `index`. Otherwise returns the voters that have not.
 fn voters_missing_for_quorum_without<C>(node: &Node<C>, id: NodeId, index: u64) -> Vec<NodeId> {
     let voters = node.machine.voters();
     if !voters.contains(&id) || seeded_bug!("removal-costs-the-quorum") {

@@ -1,21 +1,23 @@
 //! Detects that the leader's own disk delays the cluster.
 //!
-//! Raft applies an entry only once it is durable locally, so every reply waits for the leader's disk. The leader follows one
-//! entry at a time, and compares how long its own write takes with how long the other voters take to commit the entry without it.
-//! Both times come from the same entry and the same clock. Disks that are all slow, or a busy machine, delay both. If the others
-//! are not a quorum, they commit nothing alone, and the leader's disk never counts as slow.
+//! Raft applies an entry only once it is durable locally, so every reply waits for the leader's disk. The
+//! leader follows one entry at a time, and compares how long its own write takes with how long the other
+//! voters take to commit the entry without it. Both times come from the same entry and the same clock. Disks
+//! that are all slow, or a busy machine, delay both. If the others are not a quorum, they commit nothing
+//! alone, and the leader's disk never counts as slow.
 
 use raft::RaftLog;
 use tollgate_limiter::Nanos;
 
 use crate::{log::Log, replica::ELECTION_TICKS};
 
-/// The leader's disk write counts as late if it takes this many times as long as the other voters take to commit the same entry.
-/// The factor must exceed two, because even on equal disks a write may first have to wait for the previous fsync.
+/// The leader's disk write counts as late if it takes this many times as long as the other voters take to
+/// commit the same entry. The factor must exceed two, because even on equal disks a write may first have to
+/// wait for the previous fsync.
 const LATE_FACTOR: u64 = 4;
 
-/// The leader's disk write counts as late only if it also takes this much longer than the other voters take. A smaller delay is
-/// not worth an election.
+/// The leader's disk write counts as late only if it also takes this much longer than the other voters take.
+/// A smaller delay is not worth an election.
 const LATE_BY: Nanos = Nanos::from_millis(100);
 
 /// The disk counts as slow after this many ticks with a late write, unless a write was on time in between.
@@ -47,8 +49,8 @@ pub struct LateWrite {
 }
 
 impl DiskLag {
-    /// Checks whether the log entry that is being timed has become durable or committed, and starts timing a new entry if none is
-    /// being timed. Call this whenever the leader's log may have changed.
+    /// Checks whether the log entry that is being timed has become durable or committed, and starts timing a
+    /// new entry if none is being timed. Call this whenever the leader's log may have changed.
     pub fn observe_log(&mut self, log: &RaftLog<Log>, now: Nanos) {
         let durable_write = self.timed_write.take_if(|timed_write| timed_write.index <= log.persisted);
         let finished_on_time = durable_write.is_some_and(|write| write.lateness(now).is_none());
@@ -70,8 +72,9 @@ impl DiskLag {
         self.last_index = last_index;
     }
 
-    /// Called on every tick. Returns the timings of the current write once the leader's disk has been too slow for [`LATE_TICKS`]
-    /// ticks. It counts ticks instead of time, so that a long pause of the whole process counts as only one tick.
+    /// Called on every tick. Returns the timings of the current write once the leader's disk has been too
+    /// slow for [`LATE_TICKS`] ticks. It counts ticks instead of time, so that a long pause of the whole
+    /// process counts as only one tick.
     pub fn tick(&mut self, now: Nanos) -> Option<LateWrite> {
         let lateness = self.timed_write.as_ref()?.lateness(now)?;
         self.late_ticks += 1;

@@ -1,8 +1,8 @@
 //! Decides when the leader begins a [transfer of leadership](crate::replica::node::transfer).
 //!
-//! A node whose disk is low still stands for election, because it may be the only one with a complete log. It hands
-//! over once it has won. Raft's priorities could keep it from winning, but voters that compare priorities before logs
-//! may elect no leader at all.
+//! A node whose disk is low still stands for election, because it may be the only one with a complete log. It
+//! hands over once it has won. Raft's priorities could keep it from winning, but voters that compare
+//! priorities before logs may elect no leader at all.
 
 use tollgate_limiter::Nanos;
 use tollgate_runtime::clock::ClockReading;
@@ -22,8 +22,8 @@ use crate::{
     },
 };
 
-/// The minimum number of ticks between two leadership transfers caused by a full or slow disk. It prevents constant elections
-/// when free space hovers around the reserve, or when the chosen successor cannot win.
+/// The minimum number of ticks between two leadership transfers caused by a full or slow disk. It prevents
+/// constant elections when free space hovers around the reserve, or when the chosen successor cannot win.
 const DISK_TRANSFER_INTERVAL_TICKS: u64 = 10 * ELECTION_TICKS as u64;
 
 impl<C> Leader<C> {
@@ -55,8 +55,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Transfers leadership if this leader is low on disk space, because it then rejects all writes. It stays leader while no
-    /// other voter has space, because an election would not help.
+    /// Transfers leadership if this leader is low on disk space, because it then rejects all writes. It stays
+    /// leader while no other voter has space, because an election would not help.
     pub fn transfer_if_disk_is_low(&mut self, node: &mut Node<C>) {
         if node.disk_is_low
             && self.is_established
@@ -68,13 +68,14 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Times this leader's log writes against those of the other voters. Call this whenever the log may have changed.
+    /// Times this leader's log writes against those of the other voters. Call this whenever the log may have
+    /// changed.
     pub fn time_own_writes(&mut self, node: &Node<C>, now: ClockReading) {
         self.disk_lag.observe_log(&node.raw.raft.raft_log, now.monotonic);
     }
 
-    /// If this leader's disk is [much slower](super::slow_disk) than the other voters' disks, transfers leadership to one of
-    /// those voters. Called on every tick.
+    /// If this leader's disk is [much slower](super::slow_disk) than the other voters' disks, transfers
+    /// leadership to one of those voters. Called on every tick.
     pub fn transfer_if_disk_is_slow(&mut self, node: &mut Node<C>, now: Nanos) {
         let late_write = self.disk_lag.tick(now);
         let Some(LateWrite { pending_for, quorum_latency }) = late_write else { return };
@@ -98,8 +99,9 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Tells Raft to transfer leadership, once this leader's pending proposals are applied or the wait for them has timed out.
-    /// Call this before processing Raft's `Ready`, so that the `Ready` includes the transfer message.
+    /// Tells Raft to transfer leadership, once this leader's pending proposals are applied or the wait for
+    /// them has timed out. Call this before processing Raft's `Ready`, so that the `Ready` includes the
+    /// transfer message.
     pub fn advance_transfer(&mut self, node: &mut Node<C>) {
         let Some(transfer) = &mut node.transfer else { return };
         let has_drained = self.is_idle() || node.ticks - transfer.began_at_tick >= DRAIN_TICKS;

@@ -1,4 +1,5 @@
-//! The leader's part of a rolling upgrade: it records the log versions that the members announce, and switches to the highest common version.
+//! The leader's part of a rolling upgrade: it records the log versions that the members announce, and
+//! switches to the highest common version.
 
 use tollgate_limiter::LogVersion;
 
@@ -21,7 +22,8 @@ impl<C> Leader<C> {
     }
 }
 
-/// Returns a registration for each member whose announced log version differs from the version in the replicated state.
+/// Returns a registration for each member whose announced log version differs from the version in the
+/// replicated state.
 fn unrecorded_announcements<C>(node: &Node<C>) -> Vec<Registration> {
     if node.machine.log_version() < LogVersion::MEMBER_VERSIONS_ARE_RECORDED {
         return Vec::new();

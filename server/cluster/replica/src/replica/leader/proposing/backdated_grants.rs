@@ -1,5 +1,5 @@
-//! Grants the waiting requests for which capacity became available between two log entries, so that a token bucket keeps its full
-//! rate while the log is busy.
+//! Grants the waiting requests for which capacity became available between two log entries, so that a token
+//! bucket keeps its full rate while the log is busy.
 
 use tollgate_limiter::{Acquire, Command, CommandOutcome, Limiter, Nanos, WallTime, seeded_bug};
 use tollgate_queue::{QueueTime, Turn};
@@ -16,19 +16,22 @@ use crate::{
     },
 };
 
-/// How far the leader may backdate a grant whose capacity became available between two log entries. The value exceeds a commit on
-/// slow disks. As a side effect, grants that are spread over this long may reach the clients all at once.
+/// How far the leader may backdate a grant whose capacity became available between two log entries. The value
+/// exceeds a commit on slow disks. As a side effect, grants that are spread over this long may reach the
+/// clients all at once.
 const BACKDATE_MAX: Nanos = Nanos::from_millis(50);
 
 /// The maximum number of backdated grants that the leader proposes at a time. Each gets its own log entry.
 const BACKDATED_GRANTS_MAX: usize = 64;
 
 impl<C> Leader<C> {
-    /// Grants the waiting requests for which a token bucket had capacity at some moment since the last log entry.
+    /// Grants the waiting requests for which a token bucket had capacity at some moment since the last log
+    /// entry.
     ///
-    /// A small bucket can fill up between two commits, and further refill is then lost. Waiting requests would get only a
-    /// fraction of the bucket's rate. So each such request gets its own log entry, backdated to when the capacity became
-    /// available. To the rest of the system, this looks like an entry that took a little longer to commit.
+    /// A small bucket can fill up between two commits, and further refill is then lost. Waiting requests
+    /// would get only a fraction of the bucket's rate. So each such request gets its own log entry, backdated
+    /// to when the capacity became available. To the rest of the system, this looks like an entry that took a
+    /// little longer to commit.
     pub(super) fn propose_backdated_grants(
         &mut self,
         node: &mut Node<C>,
@@ -48,7 +51,8 @@ impl<C> Leader<C> {
             self.start_waits_of_stuck_requests(node, queue_time, backdate_by);
         }
 
-        // Dequeue the requests whose turn has come, given the proposals that are not applied yet (`in_flight`).
+        // Dequeue the requests whose turn has come, given the proposals that are not applied yet
+        // (`in_flight`).
         let in_flight = InFlight { limiter: node.machine.limiter(), proposals: &self.proposals, draft: None };
         let turns = self.waiters.dequeue_backdated(
             queue_time.before(backdate_by),
@@ -70,11 +74,11 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Moves requests that have been stuck in the command queue for longer than `backdate_by` into the waiting queue, if they
-    /// will have to wait anyway. Their arrival is backdated by `backdate_by`.
+    /// Moves requests that have been stuck in the command queue for longer than `backdate_by` into the
+    /// waiting queue, if they will have to wait anyway. Their arrival is backdated by `backdate_by`.
     ///
-    /// This matters after the leader has stalled. It is about to make backdated grants, which would otherwise go to less urgent
-    /// requests that are already in the waiting queue.
+    /// This matters after the leader has stalled. It is about to make backdated grants, which would otherwise
+    /// go to less urgent requests that are already in the waiting queue.
     fn start_waits_of_stuck_requests(
         &mut self,
         node: &mut Node<C>,
@@ -88,7 +92,8 @@ impl<C> Leader<C> {
         let mut stuck = Vec::new();
         for queued in self.command_queue.take_all() {
             match queued {
-                // Leave retries in the command queue, because a retry must first wait for the result of its earlier attempt.
+                // Leave retries in the command queue, because a retry must first wait for the result of its
+                // earlier attempt.
                 QueuedCommand { command: Command::Acquire(acquire), call: Some(call) }
                     if !call.is_retry
                         && is_stuck(&call, backdate_by, queue_time.monotonic)

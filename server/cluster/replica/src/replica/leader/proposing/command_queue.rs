@@ -1,7 +1,7 @@
 //! The commands that the leader will put into its next log entries.
 //!
-//! Most commands come from clients, which wait for the results. The leader also queues its own commands, for example to give
-//! back a permit whose client has disconnected.
+//! Most commands come from clients, which wait for the results. The leader also queues its own commands, for
+//! example to give back a permit whose client has disconnected.
 
 use std::collections::VecDeque;
 
@@ -41,16 +41,18 @@ impl<C> CommandQueue<C> {
         self.push(QueuedCommand { command, call: None });
     }
 
-    /// Returns the leader's own commands from a dropped log entry to the front of the queue. At the back, they could undo newer
-    /// commands: a `MarkSilent` that followed its permit's `MarkAlive` would free the slots of a live worker.
+    /// Returns the leader's own commands from a dropped log entry to the front of the queue. At the back,
+    /// they could undo newer commands: a `MarkSilent` that followed its permit's `MarkAlive` would free the
+    /// slots of a live worker.
     pub fn put_back_own(&mut self, commands: Vec<Command>) {
         for command in commands.into_iter().rev() {
             self.queued.push_front(QueuedCommand { command, call: None });
         }
     }
 
-    /// Inserts restrictions ahead of the requests that they may restrict. They go behind any older restrictions at the front of
-    /// the queue, so that they are applied last and replace the older restrictions.
+    /// Inserts restrictions ahead of the requests that they may restrict. They go behind any older
+    /// restrictions at the front of the queue, so that they are applied last and replace the older
+    /// restrictions.
     pub fn insert_restrictions(&mut self, restrictions: impl Iterator<Item = Command>) {
         let older_restrictions =
             self.commands().take_while(|command| matches!(command, Command::Restrict(_))).count();

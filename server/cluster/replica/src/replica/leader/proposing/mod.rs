@@ -1,11 +1,14 @@
-//! Decides when the leader proposes a log entry, passes the entry to Raft, and handles an entry that Raft drops.
+//! Decides when the leader proposes a log entry, passes the entry to Raft, and handles an entry that Raft
+//! drops.
 //!
 //! * [`command_queue`]: the commands that are not proposed yet.
 //! * [`packing`]: chooses the entry's commands; [`proposal`] keeps the entry until it is applied.
-//! * [`backdated_grants`]: grants the waiting requests for which capacity became available between two entries.
+//! * [`backdated_grants`]: grants the waiting requests for which capacity became available between two
+//!   entries.
 //! * [`queue_samples`]: adds the lengths of the waiting queues, for the history.
 //!
-//! Each entry carries `wall_at_most`, an upper bound on the wall time, from which the length of a later outage is measured.
+//! Each entry carries `wall_at_most`, an upper bound on the wall time, from which the length of a later
+//! outage is measured.
 
 mod backdated_grants;
 mod command_queue;
@@ -30,33 +33,39 @@ use crate::{
     replica::node::{Node, mix},
 };
 
-/// The maximum number of log writes that are not durable yet. At this limit, commands are batched for the next entry.
+/// The maximum number of log writes that are not durable yet. At this limit, commands are batched for the
+/// next entry.
 const PENDING_WRITES_MAX: usize = 2;
 
-/// The maximum number of uncommitted log entries. At this limit, new commands are collected for the next entry.
+/// The maximum number of uncommitted log entries. At this limit, new commands are collected for the next
+/// entry.
 ///
-/// Two entries let the leader write one entry while the previous entry is being committed. Few large entries are cheaper than
-/// many small entries, because each entry costs every node an fsync, a message and some wake-ups.
+/// Two entries let the leader write one entry while the previous entry is being committed. Few large entries
+/// are cheaper than many small entries, because each entry costs every node an fsync, a message and some
+/// wake-ups.
 const UNCOMMITTED_ENTRIES_MAX: u64 = 2;
 
-/// The number of queued commands at which the leader proposes a log entry even if [`UNCOMMITTED_ENTRIES_MAX`] entries are
-/// uncommitted. Such a large entry is efficient. Without this exception, slow followers would limit the throughput to two entries
-/// per round trip.
+/// The number of queued commands at which the leader proposes a log entry even if [`UNCOMMITTED_ENTRIES_MAX`]
+/// entries are uncommitted. Such a large entry is efficient. Without this exception, slow followers would
+/// limit the throughput to two entries per round trip.
 const LARGE_ENTRY_COMMANDS: usize = 1_024;
 
 impl<C> Leader<C> {
-    /// Proposes one log entry that holds as many queued commands as fit, and the waiting requests that can be granted now. If the
-    /// applied state already denies a request, the denial is sent at once, without a log entry.
+    /// Proposes one log entry that holds as many queued commands as fit, and the waiting requests that can be
+    /// granted now. If the applied state already denies a request, the denial is sent at once, without a log
+    /// entry.
     ///
-    /// After an outage, the leader decides nothing until the cluster clock has restarted. The restart moves the clock forward by
-    /// the length of the outage, which could immediately end a lease or a window that had just begun.
+    /// After an outage, the leader decides nothing until the cluster clock has restarted. The restart moves
+    /// the clock forward by the length of the outage, which could immediately end a lease or a window that
+    /// had just begun.
     pub fn propose(&mut self, node: &mut Node<C>, now: ClockReading) {
         // `None` while the leader cannot timestamp entries.
         let wall_at_most = self.resume_clock(node, now);
         let stamp = node.stamp(now);
         let must_postpone = self.is_log_busy(node) || is_transferring_leadership(node);
         let queue_time = QueueTime { monotonic: now.monotonic, stamp };
-        // The waiting queue and the audit log read no clock, so update their time even if nothing is proposed.
+        // The waiting queue and the audit log read no clock, so update their time even if nothing is
+        // proposed.
         self.waiters.queue.set_now(queue_time);
         self.attribution.now = stamp.wall;
         if !self.is_established || !self.has_work(now) {
@@ -64,7 +73,8 @@ impl<C> Leader<C> {
         }
 
         if !must_postpone && let Some(wall_at_most) = wall_at_most {
-            // Grants that a token bucket allowed since the last entry go first, with earlier timestamps, to use its full rate.
+            // Grants that a token bucket allowed since the last entry go first, with earlier timestamps, to
+            // use its full rate.
             self.propose_backdated_grants(node, queue_time, wall_at_most);
             let draft = self.build_entry(node, queue_time);
             self.propose_entry(node, draft, queue_time, wall_at_most);
@@ -74,8 +84,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Proposes `draft` as one log entry with the timestamp `queue_time`, adding any pending registrations of members' data
-    /// directories. Does nothing if there is nothing to write.
+    /// Proposes `draft` as one log entry with the timestamp `queue_time`, adding any pending registrations of
+    /// members' data directories. Does nothing if there is nothing to write.
     fn propose_entry(
         &mut self,
         node: &mut Node<C>,
@@ -91,7 +101,8 @@ impl<C> Leader<C> {
             return;
         }
         self.needs_entry = false;
-        // Add the cluster's identity and the monitored proxies, unless the log version is too old to have such records.
+        // Add the cluster's identity and the monitored proxies, unless the log version is too old to have
+        // such records.
         if log_version >= LogVersion::FOUNDING_AND_PROXIES_ARE_RECORDED {
             if node.machine.members().founding.is_none() {
                 entry.record(Record::Founding(new_cluster_identity(node, stamp)));
@@ -134,7 +145,8 @@ impl<C> Leader<C> {
             || self.waiters.are_due(now.monotonic)
     }
 
-    /// Whether too many writes or log entries are pending, so that new commands should wait for a later entry.
+    /// Whether too many writes or log entries are pending, so that new commands should wait for a later
+    /// entry.
     fn is_log_busy(&self, node: &Node<C>) -> bool {
         let log = &node.raw.raft.raft_log;
         let uncommitted = log.last_index().saturating_sub(log.committed);
@@ -143,8 +155,9 @@ impl<C> Leader<C> {
             || (uncommitted >= UNCOMMITTED_ENTRIES_MAX && queued < LARGE_ENTRY_COMMANDS)
     }
 
-    /// Handles a log entry that Raft did not accept. Its permit requests return to the waiting queue if they have wait time left.
-    /// All other calls are rejected. The leader's own commands are queued again, because no client would resend them.
+    /// Handles a log entry that Raft did not accept. Its permit requests return to the waiting queue if they
+    /// have wait time left. All other calls are rejected. The leader's own commands are queued again, because
+    /// no client would resend them.
     fn handle_dropped_proposal(
         &mut self,
         node: &mut Node<C>,
@@ -181,12 +194,13 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Starts the leader's cluster clock if it is not running yet. Returns an upper bound on the current wall time, or `None` if
-    /// the leader cannot timestamp log entries yet. In a new cluster, also requests a log entry to record the starting time.
+    /// Starts the leader's cluster clock if it is not running yet. Returns an upper bound on the current wall
+    /// time, or `None` if the leader cannot timestamp log entries yet. In a new cluster, also requests a log
+    /// entry to record the starting time.
     fn resume_clock(&mut self, node: &mut Node<C>, now: ClockReading) -> Option<WallTime> {
         let last_stamp = node.machine.limiter().now();
-        // An outage is measured from the timestamp of the last log entry before it. Wait until this leader has applied the first
-        // entry of its own term, because only then are all earlier entries applied.
+        // An outage is measured from the timestamp of the last log entry before it. Wait until this leader
+        // has applied the first entry of its own term, because only then are all earlier entries applied.
         if !self.is_established {
             return None;
         }
@@ -199,8 +213,8 @@ impl<C> Leader<C> {
         Some(wall_at_most)
     }
 
-    /// Requests a log entry, even an empty one, when a lease is due to expire, because leases expire only when an entry is
-    /// applied. An idle cluster without leases writes nothing.
+    /// Requests a log entry, even an empty one, when a lease is due to expire, because leases expire only
+    /// when an entry is applied. An idle cluster without leases writes nothing.
     pub(super) fn request_entry_if_lease_is_due(&mut self, node: &Node<C>, now: ClockReading) {
         if self.is_idle()
             && let Some(due) = node.machine.limiter().next_due()
@@ -211,8 +225,8 @@ impl<C> Leader<C> {
     }
 }
 
-/// Generates the random identity of a new cluster. The replica has no random generator, so it derives the identity from the
-/// current time and its incarnation.
+/// Generates the random identity of a new cluster. The replica has no random generator, so it derives the
+/// identity from the current time and its incarnation.
 fn new_cluster_identity<C>(node: &Node<C>, stamp: Stamp) -> Founding {
     // Compute when the cluster was created, which is when its cluster time was zero.
     let at = WallTime(stamp.wall.0.saturating_sub_unsigned(stamp.cluster.0));

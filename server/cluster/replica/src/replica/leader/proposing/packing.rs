@@ -1,14 +1,15 @@
-//! Builds the next log entry: the queued commands in the order of their arrival, then the waiting requests that can be granted
-//! now.
+//! Builds the next log entry: the queued commands in the order of their arrival, then the waiting requests
+//! that can be granted now.
 //!
-//! A new permit request is first checked against the applied state. If there is no room, it joins the waiting queue, or is denied
-//! if it may not wait. If there is room, it is proposed, unless other requests wait for the same resource. It then joins the
-//! queue so that it cannot overtake them. That holds even for a request that may not wait, which gets its reply when the queue is
-//! next checked. A request of low priority also joins the queue if it may have to wait for a turn.
+//! A new permit request is first checked against the applied state. If there is no room, it joins the waiting
+//! queue, or is denied if it may not wait. If there is room, it is proposed, unless other requests wait for
+//! the same resource. It then joins the queue so that it cannot overtake them. That holds even for a request
+//! that may not wait, which gets its reply when the queue is next checked. A request of low priority also
+//! joins the queue if it may have to wait for a turn.
 //!
-//! A template's instance is created by its first request. The
-//! waiting queue cannot hold a request for an instance that does not exist yet, so such a request is proposed at once. If it is
-//! denied, it then joins the queue.
+//! A template's instance is created by its first request. The waiting queue cannot hold a request for an
+//! instance that does not exist yet, so such a request is proposed at once. If it is denied, it then joins
+//! the queue.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ use crate::{
 };
 
 impl<C> Leader<C> {
-    /// Builds a log entry from the retries that are ready, the queued commands, and the waiting requests that can be granted now.
+    /// Builds a log entry from the retries that are ready, the queued commands, and the waiting requests that
+    /// can be granted now.
     pub(super) fn build_entry(&mut self, node: &mut Node<C>, queue_time: QueueTime) -> DraftEntry<C> {
         let queued = self.command_queue.len();
         let mut draft = DraftEntry::with_capacity(queued.min(COMMANDS_MAX as usize));
@@ -76,13 +78,15 @@ impl<C> Leader<C> {
         }
         let others_wait = acquire.resources().any(|resource| waiters.has_waiters(resource));
         if let Some(missing_instance_index) = node.machine.limiter().missing_instance(&acquire) {
-            // `refusal` returns the denial or error that the request would get, and `None` if it would succeed.
+            // `refusal` returns the denial or error that the request would get, and `None` if it would
+            // succeed.
             match node.machine.limiter().refusal(queue_time.stamp, &acquire) {
                 // A retry is never refused here, because its earlier attempt may have been granted.
                 Some(result) if !call.is_retry => {
                     self.send_result(node, call, Box::new(result), CallSubject::Acquire(acquire))
                 }
-                // If others wait for one of its resources, the request may use only the new instance, and so overtakes nobody.
+                // If others wait for one of its resources, the request may use only the new instance, and so
+                // overtakes nobody.
                 _ if others_wait => draft.push_acquire_from(acquire, missing_instance_index, call),
                 _ => draft.push_acquire(acquire, call),
             }
@@ -91,13 +95,14 @@ impl<C> Leader<C> {
         } else if others_wait || call.may_wait() {
             self.hold_retry(node, acquire, call, queue_time, draft);
         } else {
-            // This retry overtakes nobody and cannot wait. Applying it finds the grant of an earlier attempt, if there is one.
+            // This retry overtakes nobody and cannot wait. Applying it finds the grant of an earlier attempt,
+            // if there is one.
             draft.push_acquire(acquire, call);
         }
     }
 
-    /// Holds a retry until all earlier log entries are applied, because they may have granted an earlier attempt of the request.
-    /// The draft counts as an earlier entry unless it is empty.
+    /// Holds a retry until all earlier log entries are applied, because they may have granted an earlier
+    /// attempt of the request. The draft counts as an earlier entry unless it is empty.
     fn hold_retry(
         &mut self,
         node: &mut Node<C>,
@@ -127,12 +132,13 @@ impl<C> Leader<C> {
             let limiter = node.machine.limiter();
             let own_resource_index = 0;
             match limiter.preview(queue_time.stamp, &acquire, own_resource_index) {
-                // The request would debit no limit, for example because its earlier attempt was already granted. It takes nothing
-                // from the waiting requests, so it can skip the queue.
+                // The request would debit no limit, for example because its earlier attempt was already
+                // granted. It takes nothing from the waiting requests, so it can skip the queue.
                 Ok(Ok(debits)) if debits.is_empty() => draft.push_acquire(acquire, call),
-                // None of the request's resources has room, and the retry has no time left to wait. Propose it instead of denying
-                // it here, because this node may be deposed, and a newer leader may have granted an earlier attempt. (If an
-                // alternative resource has room, the request joins the waiting queue instead.)
+                // None of the request's resources has room, and the retry has no time left to wait. Propose
+                // it instead of denying it here, because this node may be deposed, and a newer leader may
+                // have granted an earlier attempt. (If an alternative resource has room, the request joins
+                // the waiting queue instead.)
                 _ if !call.has_wait_left(queue_time.monotonic)
                     && limiter.refusal(queue_time.stamp, &acquire).is_some() =>
                 {
@@ -143,8 +149,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Removes and returns the oldest held retry, if all log entries proposed before its arrival have been applied or dropped.
-    /// `applied` is the index of the last applied entry.
+    /// Removes and returns the oldest held retry, if all log entries proposed before its arrival have been
+    /// applied or dropped. `applied` is the index of the last applied entry.
     fn take_retry(&mut self, applied: u64) -> Option<(Arc<Acquire>, OpenCall<C>)> {
         let awaited_index = self.waiters.index_awaited_by_oldest_retry()?;
         // Without pending proposals, nothing is left that could grant the earlier attempt.
@@ -164,7 +170,8 @@ impl<C> Leader<C> {
         queue_time: QueueTime,
         draft: &mut DraftEntry<C>,
     ) {
-        // Neither the state nor the time changes while an entry is built, so an identical request needs no second check.
+        // Neither the state nor the time changes while an entry is built, so an identical request needs no
+        // second check.
         let is_known_to_have_room =
             draft.last_with_room.as_ref().is_some_and(|last| Arc::ptr_eq(last, &acquire));
         let refusal = if is_known_to_have_room {

@@ -1,7 +1,7 @@
 //! A log entry on its way through the leader, together with the calls that wait for its results.
 //!
-//! The leader fills a [`DraftEntry`] with commands. Once Raft has accepted the entry, the leader keeps it as a [`Proposal`]
-//! until it is applied, and then replies to the calls.
+//! The leader fills a [`DraftEntry`] with commands. Once Raft has accepted the entry, the leader keeps it as
+//! a [`Proposal`] until it is applied, and then replies to the calls.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,8 +19,8 @@ pub struct DraftEntry<C> {
     pub calls: Vec<Option<OpenCall<C>>>,
     /// The commands of the log entry, by resource.
     pub by_resource: CommandsByResource,
-    /// The last permit request that passed the check against the applied state. An identical request can skip that check, because
-    /// neither the state nor the time changes while a log entry is built.
+    /// The last permit request that passed the check against the applied state. An identical request can skip
+    /// that check, because neither the state nor the time changes while a log entry is built.
     pub last_with_room: Option<Arc<Acquire>>,
 }
 
@@ -46,7 +46,8 @@ impl<C> DraftEntry<C> {
         self.push(Command::Acquire(acquire), Some(call));
     }
 
-    /// Adds a permit request that must use one particular resource. `alternative` is its index among the request's resources.
+    /// Adds a permit request that must use one particular resource. `alternative` is its index among the
+    /// request's resources.
     pub fn push_acquire_from(&mut self, acquire: Arc<Acquire>, alternative: u32, call: OpenCall<C>) {
         self.index_next_command(acquire.resources());
         self.push(Command::AcquireFrom { acquire, alternative }, Some(call));
@@ -71,13 +72,14 @@ pub struct Proposal<C> {
     pub calls: Vec<Option<OpenCall<C>>>,
     /// The positions of the log entry's commands, by the resource that they affect.
     pub by_resource: CommandsByResource,
-    /// An entry can also register members' data directories and log versions. This holds the caller of each registration, or
-    /// `None` if no caller waits for a reply.
+    /// An entry can also register members' data directories and log versions. This holds the caller of each
+    /// registration, or `None` if no caller waits for a reply.
     pub registration_callers: Vec<Option<C>>,
 }
 
-/// An index of one log entry. It maps each resource to the positions of the commands that debit its limits or free its slots.
-/// The leader uses it to find a resource's commands that the applied state does not include yet.
+/// An index of one log entry. It maps each resource to the positions of the commands that debit its limits or
+/// free its slots. The leader uses it to find a resource's commands that the applied state does not include
+/// yet.
 #[derive(Default)]
 pub struct CommandsByResource(BTreeMap<ResourceName, Vec<u32>>);
 
@@ -95,7 +97,8 @@ impl CommandsByResource {
         self.0.keys()
     }
 
-    /// Selects the commands of `resource` from all `commands` of the log entry, and pairs each with the entry's `stamp`.
+    /// Selects the commands of `resource` from all `commands` of the log entry, and pairs each with the
+    /// entry's `stamp`.
     pub fn select<'a>(
         &'a self,
         resource: &ResourceName,

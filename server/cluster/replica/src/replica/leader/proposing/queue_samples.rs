@@ -1,4 +1,5 @@
-//! Writes the lengths of the waiting queues to the log, so that the [history](tollgate_history) has them on every node.
+//! Writes the lengths of the waiting queues to the log, so that the [history](tollgate_history) has them on
+//! every node.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -8,20 +9,21 @@ use tollgate_runtime::clock::ClockReading;
 
 use crate::replica::{leader::Leader, node::Node};
 
-/// The maximum number of resources whose queue length is sampled in one log entry. The usage history tracks this many resources
-/// individually.
+/// The maximum number of resources whose queue length is sampled in one log entry. The usage history tracks
+/// this many resources individually.
 const QUEUES_SAMPLED_MAX: usize = 128;
 
 impl<C> Leader<C> {
-    /// Makes an idle leader propose a log entry when it is time to record the queue lengths for the history. The lengths are
-    /// normally added to an entry that grants permits, but there may be no such entry while all requests wait.
+    /// Makes an idle leader propose a log entry when it is time to record the queue lengths for the history.
+    /// The lengths are normally added to an entry that grants permits, but there may be no such entry while
+    /// all requests wait.
     pub fn sample_queues_if_due(&mut self, node: &Node<C>, now: ClockReading) {
         self.needs_entry |= self.is_idle()
             && !self.queue_lengths_due(node, node.machine.log_version(), node.stamp(now).cluster).is_empty();
     }
 
-    /// Returns the lengths of the longest waiting queues, if it is time to record them for the history. Returns an empty list if
-    /// it is not, or if a proposed log entry already records them.
+    /// Returns the lengths of the longest waiting queues, if it is time to record them for the history.
+    /// Returns an empty list if it is not, or if a proposed log entry already records them.
     pub(super) fn queue_lengths_due(
         &self,
         node: &Node<C>,

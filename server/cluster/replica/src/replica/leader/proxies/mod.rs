@@ -1,18 +1,19 @@
-//! Tracks the proxies' periodic reports on the leader, so that operators can see which proxies run and which have disappeared.
+//! Tracks the proxies' periodic reports on the leader, so that operators can see which proxies run and which
+//! have disappeared.
 //!
-//! Reports stay in the leader's memory. The log records only which proxies should be running, so that the next leader notices a
-//! proxy that died at the same time as the previous leader.
+//! Reports stay in the leader's memory. The log records only which proxies should be running, so that the
+//! next leader notices a proxy that died at the same time as the previous leader.
 //!
 //! A proxy goes through these stages:
 //!
-//! 1. **Running.** It reports its upstreams with `stays: true`, which means "expect more
-//!    reports". `store_report` keeps the report, and `update_record` queues a log record. The proxy is then *watched*.
-//! 2. **Shutting down**, unless it crashes. It reports `stays: false`. `update_record` removes the record, unless the proxy
-//!    leaves behind problems or a *backlog*: unfinished deferred calls in its store.
-//! 3. **Silent**, after [`SILENT_AFTER`] without a report. `list` lists an upstream as `BACKLOG_STRANDED` if no running proxy
-//!    has taken over its backlog, and otherwise as `GONE` if more reports were expected.
-//! 4. **Forgotten.** `sweep` shrinks the record as other proxies take over, and removes it once it is empty, or after
-//!    [`STRANDED_LISTED_FOR`].
+//! 1. **Running.** It reports its upstreams with `stays: true`, which means "expect more reports".
+//!    `store_report` keeps the report, and `update_record` queues a log record. The proxy is then *watched*.
+//! 2. **Shutting down**, unless it crashes. It reports `stays: false`. `update_record` removes the record,
+//!    unless the proxy leaves behind problems or a *backlog*: unfinished deferred calls in its store.
+//! 3. **Silent**, after [`SILENT_AFTER`] without a report. `list` lists an upstream as `BACKLOG_STRANDED` if
+//!    no running proxy has taken over its backlog, and otherwise as `GONE` if more reports were expected.
+//! 4. **Forgotten.** `sweep` shrinks the record as other proxies take over, and removes it once it is empty,
+//!    or after [`STRANDED_LISTED_FOR`].
 
 mod record;
 mod unresolved_problems;
@@ -36,7 +37,8 @@ use crate::{
 /// How long a proxy counts as running after its last report.
 const SILENT_AFTER: Nanos = Nanos::from_secs(10);
 
-/// How long a proxy that has stopped reporting is still listed, with the problem `GONE`, if other proxies serve its upstreams.
+/// How long a proxy that has stopped reporting is still listed, with the problem `GONE`, if other proxies
+/// serve its upstreams.
 const GONE_LISTED_FOR: Nanos = Nanos::from_secs(3_600);
 
 /// How long a silent proxy and its problems are listed if no other proxy takes over.
@@ -45,20 +47,21 @@ const STRANDED_LISTED_FOR: Nanos = Nanos::from_secs(7 * 86_400);
 /// The maximum number of requests that wait for one proxy's next report.
 const REQUESTS_MAX: usize = 100;
 
-/// The maximum number of running proxies, and also of proxies that the log records as expected to run. Reports from further
-/// proxies are rejected.
+/// The maximum number of running proxies, and also of proxies that the log records as expected to run.
+/// Reports from further proxies are rejected.
 const PROXIES_MAX: usize = 1_000;
 
 /// The maximum number of upstreams of all proxies together.
 const UPSTREAMS_MAX: usize = 20_000;
 
-/// What the leader knows about proxies. The parameter `watched` of its methods holds the records that are in the log.
+/// What the leader knows about proxies. The parameter `watched` of its methods holds the records that are in
+/// the log.
 #[derive(Default)]
 pub struct Proxies {
     /// The last report of each running proxy, and when it arrived.
     reports: BTreeMap<ProxyId, ReceivedReport>,
-    /// The time of each watched proxy's last report. If a proxy has not reported to this leader yet, the time at which this
-    /// leader began to expect its reports.
+    /// The time of each watched proxy's last report. If a proxy has not reported to this leader yet, the time
+    /// at which this leader began to expect its reports.
     last_seen_at: BTreeMap<ProxyId, Nanos>,
     /// Changes to the set of watched proxies, to be written in the next log entry.
     unwritten_changes: BTreeMap<ProxyId, RecordChange>,
@@ -96,8 +99,9 @@ impl Proxies {
         })
     }
 
-    /// Queues an operator's request about deferred calls, to be delivered in the reply to a proxy's next report. Proxies can
-    /// share a store, so only one proxy per affected store gets the request. Returns whether any proxy will get it.
+    /// Queues an operator's request about deferred calls, to be delivered in the reply to a proxy's next
+    /// report. Proxies can share a store, so only one proxy per affected store gets the request. Returns
+    /// whether any proxy will get it.
     pub fn queue_request(&mut self, request: &ProxyRequest, now: Nanos) -> bool {
         // Prefer the proxies that have reported last, because they are the most likely to be alive.
         let mut reports: Vec<_> = self.reports.iter().collect();
@@ -133,7 +137,8 @@ impl Proxies {
         }
     }
 
-    /// Stores a proxy's report, and returns the reply, which delivers the requests that are queued for that proxy.
+    /// Stores a proxy's report, and returns the reply, which delivers the requests that are queued for that
+    /// proxy.
     fn exchange_report_for_requests(
         &mut self,
         id: ProxyId,
@@ -145,12 +150,13 @@ impl Proxies {
         if requests.is_empty() {
             return stored.map(|()| Reply::ProxyListed);
         }
-        // Deliver the requests even if the report did not fit, because requests are kept only for proxies with a stored report.
-        // If there is still no room, the proxy's next report gets the error.
+        // Deliver the requests even if the report did not fit, because requests are kept only for proxies
+        // with a stored report. If there is still no room, the proxy's next report gets the error.
         Ok(Reply::ProxyListedWith(requests))
     }
 
-    /// Stores a proxy's report in place of its previous report. Fails if there are too many proxies or upstreams.
+    /// Stores a proxy's report in place of its previous report. Fails if there are too many proxies or
+    /// upstreams.
     fn store_report(&mut self, id: ProxyId, report: ProxyReport, now: Nanos) -> Result<(), ReplicaError> {
         self.reports.remove(&id);
         self.reports.retain(|_, received| received.is_recent(now));
@@ -165,15 +171,16 @@ impl Proxies {
         Ok(())
     }
 
-    /// Starts, updates or stops watching a proxy, according to its report. The report says whether the proxy will keep
-    /// running and which resources it serves. Any change is queued for the next log entry.
+    /// Starts, updates or stops watching a proxy, according to its report. The report says whether the proxy
+    /// will keep running and which resources it serves. Any change is queued for the next log entry.
     fn update_record(&mut self, id: &ProxyId, report: &ProxyReport, watched: &WatchedProxies, now: Nanos) {
         // A running proxy reports its problems to the next leader by itself.
         let problems = if self.logs_problems && !report.stays { problems_in(report) } else { Vec::new() };
         let Some(proxy) =
             build_record(report.upstreams.iter().map(with_backlog_store), report.stays, problems)
         else {
-            // Nothing is left to watch. Remove the record, whether it is in the log or still on its way there.
+            // Nothing is left to watch. Remove the record, whether it is in the log or still on its way
+            // there.
             let was_tracked = self.last_seen_at.remove(id).is_some();
             if was_tracked || watched.contains_key(id) {
                 self.unwritten_changes.insert(id.clone(), RecordChange::Forget);
@@ -199,13 +206,15 @@ impl Proxies {
         has_room(others.chain(pending).map(|other| other.upstreams.len()), report)
     }
 
-    /// Stops watching proxies that have been silent for a long time, and forgets the backlogs that other proxies have taken
-    /// over. Also drops a silent proxy if a proxy with another token now runs at its address.
+    /// Stops watching proxies that have been silent for a long time, and forgets the backlogs that other
+    /// proxies have taken over. Also drops a silent proxy if a proxy with another token now runs at its
+    /// address.
     fn sweep(&mut self, watched: &WatchedProxies, now: Nanos) {
         let running_addresses: BTreeSet<_> = self.running(now).map(|report| report.address.clone()).collect();
         let served_backlogs = self.served_backlogs(now);
         let served_resources = self.served_resources(now);
-        // Keep the time of a proxy that has just reported, because its record may not have reached the log yet.
+        // Keep the time of a proxy that has just reported, because its record may not have reached the log
+        // yet.
         self.last_seen_at
             .retain(|id, since| watched.contains_key(id) || now.saturating_sub(*since) < SILENT_AFTER);
         for (id, proxy) in watched {
@@ -254,7 +263,8 @@ impl Proxies {
         self.reports.values().filter(move |received| received.is_recent(now)).map(|received| &received.report)
     }
 
-    /// Returns the reports of the running and silent proxies, sorted by address, with only the upstreams that pass `is_wanted`.
+    /// Returns the reports of the running and silent proxies, sorted by address, with only the upstreams that
+    /// pass `is_wanted`.
     fn list(
         &self,
         watched: &WatchedProxies,
@@ -308,20 +318,22 @@ fn store_for_request(report: &ProxyReport, request: &ProxyRequest) -> Option<Sto
     None
 }
 
-/// Whether a silent proxy is still missed: for [`GONE_LISTED_FOR`], and longer if some of its resources have no other proxy.
+/// Whether a silent proxy is still missed: for [`GONE_LISTED_FOR`], and longer if some of its resources have
+/// no other proxy.
 fn is_still_missed(proxy: &WatchedProxy, silence: Nanos, served_resources: &BTreeSet<ResourceName>) -> bool {
     let is_replaced = proxy.upstreams.iter().all(|(resource, _)| served_resources.contains(resource));
     silence < GONE_LISTED_FOR || !is_replaced
 }
 
-/// Whether adding `report` stays within the limits on proxies and upstreams. `others` yields each other proxy's number of
-/// upstreams.
+/// Whether adding `report` stays within the limits on proxies and upstreams. `others` yields each other
+/// proxy's number of upstreams.
 fn has_room(others: impl Iterator<Item = usize> + Clone, report: &ProxyReport) -> bool {
     others.clone().count() < PROXIES_MAX && others.sum::<usize>() + report.upstreams.len() <= UPSTREAMS_MAX
 }
 
 impl<C> Leader<C> {
-    /// Handles a proxy's report: stores it, and replies with any operator requests that are queued for that proxy.
+    /// Handles a proxy's report: stores it, and replies with any operator requests that are queued for that
+    /// proxy.
     pub(super) fn receive_proxy_report(
         &mut self,
         node: &mut Node<C>,
@@ -341,12 +353,14 @@ impl<C> Leader<C> {
         node.reply(caller, reply);
     }
 
-    /// Periodically updates the records of silent proxies, and requests a log entry if any record has changed.
+    /// Periodically updates the records of silent proxies, and requests a log entry if any record has
+    /// changed.
     pub(super) fn sweep_proxies(&mut self, node: &Node<C>, now: Nanos) {
         if !self.is_established {
             return;
         }
-        // Load the problems that earlier leaders recorded. Under older log versions, problems are kept only in memory.
+        // Load the problems that earlier leaders recorded. Under older log versions, problems are kept only
+        // in memory.
         if node.machine.log_version() >= LogVersion::PROXY_PROBLEMS_ARE_REPLICATED {
             self.proxies.restore_problems(node.machine.proxies(), now);
         }
@@ -358,8 +372,8 @@ impl<C> Leader<C> {
         self.needs_entry |= !node.disk_is_low && !self.proxies.unwritten_changes.is_empty();
     }
 
-    /// Returns a report for each proxy that is running or has stopped reporting. Each report keeps only the upstreams whose
-    /// resource passes the filter `is_wanted`.
+    /// Returns a report for each proxy that is running or has stopped reporting. Each report keeps only the
+    /// upstreams whose resource passes the filter `is_wanted`.
     pub fn proxy_reports(
         &self,
         node: &Node<C>,

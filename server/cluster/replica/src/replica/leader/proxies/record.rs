@@ -1,7 +1,8 @@
 //! Builds and reads the log's record of a proxy.
 //!
-//! The record lists the proxy's upstreams. If an upstream has a backlog, the record also names the store that holds it. For example, a proxy crashes while calls to `crm` wait in store 7.
-//! That backlog is *stranded* until a running proxy reports that it serves `crm` from store 7.
+//! The record lists the proxy's upstreams. If an upstream has a backlog, the record also names the store that
+//! holds it. For example, a proxy crashes while calls to `crm` wait in store 7. That backlog is *stranded*
+//! until a running proxy reports that it serves `crm` from store 7.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +13,12 @@ use crate::{call::ProxyUpstream, entry::WatchedProxy};
 /// Identifies a database of deferred calls. Several proxies can share a store.
 pub type StoreId = u64;
 
-/// An upstream's resource, and the store that holds its backlog. The store is `None` if there is no backlog to watch.
+/// An upstream's resource, and the store that holds its backlog. The store is `None` if there is no backlog
+/// to watch.
 pub type WatchedUpstream = (ResourceName, Option<StoreId>);
 
-/// Builds the log's record of a proxy. If the proxy is not expected to run, only upstreams with a backlog are kept.
-/// Returns `None` if nothing is left to watch.
+/// Builds the log's record of a proxy. If the proxy is not expected to run, only upstreams with a backlog are
+/// kept. Returns `None` if nothing is left to watch.
 pub fn build_record(
     upstreams: impl Iterator<Item = WatchedUpstream>,
     is_expected_to_run: bool,
@@ -35,8 +37,8 @@ pub fn with_backlog_store(upstream: &ProxyUpstream) -> WatchedUpstream {
     (upstream.resource.clone(), backlog.map(|calls| calls.store))
 }
 
-/// Lists all resources of a silent proxy. A resource is paired with its store's id if it has a backlog that no running proxy
-/// serves, and otherwise with `None`.
+/// Lists all resources of a silent proxy. A resource is paired with its store's id if it has a backlog that
+/// no running proxy serves, and otherwise with `None`.
 pub fn with_stranded_stores(
     proxy: &WatchedProxy,
     served_backlogs: &BTreeSet<(ResourceName, StoreId)>,

@@ -70,7 +70,8 @@ fn problems_reported_by_a_stopped_proxy_survive_a_change_of_leader() {
             3
         );
 
-        // Start a healthy proxy for the same resource, which ends the problem and the monitoring of the old proxy.
+        // Start a healthy proxy for the same resource, which ends the problem and the monitoring of the old
+        // proxy.
         let (successor, healthy) = report("two", 1);
         new.store_report(successor, healthy, GONE_LISTED_FOR).unwrap();
         new.sweep(&watched, GONE_LISTED_FOR);

@@ -1,8 +1,8 @@
-//! Remembers the problems that proxies have reported, so that an alert does not end just because its proxy has stopped. A problem
-//! concerns either an upstream or a store.
+//! Remembers the problems that proxies have reported, so that an alert does not end just because its proxy
+//! has stopped. A problem concerns either an upstream or a store.
 //!
-//! The leader keeps the problems in memory. When a proxy stops, its problems also go into the log, from which the next leader
-//! restores them.
+//! The leader keeps the problems in memory. When a proxy stops, its problems also go into the log, from which
+//! the next leader restores them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,15 +44,18 @@ impl UnresolvedProblems {
             report.upstreams.iter().find_map(|upstream| Some(upstream.deferred.as_ref()?.store));
         self.entries.retain(|(resource, subject), entry| {
             if !resources.contains(resource) {
-                // Drop the problem if it came from this proxy, because the upstream was removed from the proxy's configuration.
+                // Drop the problem if it came from this proxy, because the upstream was removed from the
+                // proxy's configuration.
                 return entry.proxy != *proxy;
             }
-            // The report supersedes the problems of the upstream itself, and those of the store that it names.
+            // The report supersedes the problems of the upstream itself, and those of the store that it
+            // names.
             let Subject::Store(store) = *subject else { return false };
             if Some(store) == reported_store {
                 return false;
             }
-            // The report says nothing about other stores, so their problems stay, unless this proxy has switched its store.
+            // The report says nothing about other stores, so their problems stay, unless this proxy has
+            // switched its store.
             let is_store_replaced = entry.proxy == *proxy && reported_store.is_some();
             !is_store_replaced
         });
@@ -87,8 +90,8 @@ impl UnresolvedProblems {
         self.entries.retain(|(resource, _), entry| entry.reported_at >= oldest && exists(resource));
     }
 
-    /// Returns one report for each problem that was last reported at least `silence` ago.
-    /// Its `period` is the time since then. `stays` is false, which means that the proxy is not expected to be running.
+    /// Returns one report for each problem that was last reported at least `silence` ago. Its `period` is the
+    /// time since then. `stays` is false, which means that the proxy is not expected to be running.
     pub fn reports(&self, silence: Nanos, now: Nanos) -> Vec<ProxyReport> {
         let mut reports = Vec::new();
         for entry in self.entries.values() {
@@ -136,7 +139,8 @@ fn upstream_problem(upstream: &ProxyUpstream) -> Option<ProxyUpstream> {
     })
 }
 
-/// Returns the counts of the upstream's deferred calls if any calls failed or are paused, or if the store is nearly full.
+/// Returns the counts of the upstream's deferred calls if any calls failed or are paused, or if the store is
+/// nearly full.
 fn store_problem(upstream: &ProxyUpstream) -> Option<ProxyUpstream> {
     let calls = upstream.deferred.as_deref()?;
     let has_failures = calls.failed > 0 || calls.unknown > 0 || calls.failing_callbacks > 0;
@@ -159,8 +163,9 @@ mod tests {
     const SOME_FAILED: u64 = 5;
     const NONE_FAILED: u64 = 0;
 
-    /// Processes a report from the proxy at `address`, and returns the number of remembered problems. If `failed` is positive,
-    /// the report has two problems: failing tenants at the upstream, and failed calls in the store.
+    /// Processes a report from the proxy at `address`, and returns the number of remembered problems. If
+    /// `failed` is positive, the report has two problems: failing tenants at the upstream, and failed calls
+    /// in the store.
     fn report(
         unresolved: &mut UnresolvedProblems,
         address: &str,

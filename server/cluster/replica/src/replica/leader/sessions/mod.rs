@@ -1,18 +1,21 @@
-//! Frees the concurrency slots of workers that have died or frozen. The leader keeps a *session* for each worker, and calls the
-//! worker *silent* when its heartbeats stop.
+//! Frees the concurrency slots of workers that have died or frozen. The leader keeps a *session* for each
+//! worker, and calls the worker *silent* when its heartbeats stop.
 //!
-//! * After [`PAUSE_AFTER`] of silence, the worker's requests are *parked*: they leave the waiting queue, so that they are granted
-//!   no slots. They return to their positions with its next heartbeat, so a live worker is only briefly delayed.
-//! * After [`FREE_AFTER`], its permits are marked as silent, and their slots are freed when the vendor calls have probably ended.
-//!   Freeing a live worker's slots could exceed a limit, so this time counts only while the cluster can receive heartbeats.
+//! * After [`PAUSE_AFTER`] of silence, the worker's requests are *parked*: they leave the waiting queue, so
+//!   that they are granted no slots. They return to their positions with its next heartbeat, so a live worker
+//!   is only briefly delayed.
+//! * After [`FREE_AFTER`], its permits are marked as silent, and their slots are freed when the vendor calls
+//!   have probably ended. Freeing a live worker's slots could exceed a limit, so this time counts only while
+//!   the cluster can receive heartbeats.
 //!
-//! A permit *follows* a session if its slots depend on that worker's heartbeats. The leader marks such permits with log commands
-//! of its own, `MarkSilent` and `MarkAlive`.
+//! A permit *follows* a session if its slots depend on that worker's heartbeats. The leader marks such
+//! permits with log commands of its own, `MarkSilent` and `MarkAlive`.
 //!
-//! A worker that shuts down cancels its calls, which looks like any other cancellation. So a cancelled call is treated like the
-//! call of a dead worker until that worker wants further permits.
+//! A worker that shuts down cancels its calls, which looks like any other cancellation. So a cancelled call
+//! is treated like the call of a dead worker until that worker wants further permits.
 //!
-//! Sessions are not replicated. A new leader learns them from the next heartbeats, and leases apply until then.
+//! Sessions are not replicated. A new leader learns them from the next heartbeats, and leases apply until
+//! then.
 
 mod session;
 
@@ -34,8 +37,8 @@ use crate::{
     replica::{CallSubject, node::Node},
 };
 
-/// A worker that still wants permits this long after it cancelled a call is not shutting down. Requests from before the
-/// cancellation have arrived, or were cancelled too, within this time.
+/// A worker that still wants permits this long after it cancelled a call is not shutting down. Requests from
+/// before the cancellation have arrived, or were cancelled too, within this time.
 const SHUTDOWN_SHOWS_WITHIN: Nanos = Nanos::from_millis(250);
 
 /// The time between two checks for silent workers.
@@ -45,7 +48,8 @@ const CHECK_INTERVAL: Nanos = Nanos::from_millis(200);
 const STALL_THRESHOLD: Nanos = Nanos::from_secs(1);
 
 impl<C> Leader<C> {
-    /// Records that a worker is alive and holds `permits`. Returns any requests that were parked to the waiting queue.
+    /// Records that a worker is alive and holds `permits`. Returns any requests that were parked to the
+    /// waiting queue.
     pub(super) fn receive_heartbeat(
         &mut self,
         node: &mut Node<C>,
@@ -57,8 +61,8 @@ impl<C> Leader<C> {
         session.last_seen_at = now.monotonic;
         session.is_paused = false;
         for &permit in permits {
-            // Add a permit that is missing from the session, and mark it as alive in the log. This leader or an earlier leader
-            // may already have scheduled its slots to be freed.
+            // Add a permit that is missing from the session, and mark it as alive in the log. This leader or
+            // an earlier leader may already have scheduled its slots to be freed.
             if !session.permits.contains(&permit)
                 && node.machine.limiter().follows_session(permit, worker.team, &worker.session)
             {
@@ -97,16 +101,17 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Adds a granted permit to the worker's session, if the permit's slots depend on that worker's heartbeats. Also gives
-    /// `grant` a deadline for sending the vendor call. Otherwise a frozen worker could wake up and send the call after its slot
-    /// was given away.
+    /// Adds a granted permit to the worker's session, if the permit's slots depend on that worker's
+    /// heartbeats. Also gives `grant` a deadline for sending the vendor call. Otherwise a frozen worker could
+    /// wake up and send the call after its slot was given away.
     pub(super) fn bind_to_session(&mut self, node: &Node<C>, worker: &Worker, grant: &mut Grant, now: Nanos) {
         let limiter = node.machine.limiter();
         if !limiter.follows_session(grant.permit, worker.team, &worker.session) {
             return;
         }
         let is_new_to_session = self.sessions.get_or_create(worker, now).permits.insert(grant.permit);
-        // A retry gets the permit of its earlier attempt, whose slots may already be scheduled to be freed. Undo that.
+        // A retry gets the permit of its earlier attempt, whose slots may already be scheduled to be freed.
+        // Undo that.
         if is_new_to_session && grant.replayed {
             self.command_queue.push_own(Command::MarkAlive(grant.permit));
         }
@@ -126,7 +131,8 @@ impl<C> Leader<C> {
         self.sweep_sessions(node, queue_time);
     }
 
-    /// Pauses each session after [`PAUSE_AFTER`] of silence. After [`FREE_AFTER`], marks its permits as silent and drops it.
+    /// Pauses each session after [`PAUSE_AFTER`] of silence. After [`FREE_AFTER`], marks its permits as
+    /// silent and drops it.
     fn sweep_sessions(&mut self, node: &mut Node<C>, queue_time: QueueTime) {
         let now = queue_time.monotonic;
         let Leader { sessions, waiters, command_queue, .. } = self;
@@ -156,7 +162,8 @@ impl<C> Leader<C> {
                 return true;
             }
             silent_permits += mark_permits_silent(worker, session, limiter, command_queue);
-            // Keep the session only while it has requests that still need a reply, or cancelled calls with slots.
+            // Keep the session only while it has requests that still need a reply, or cancelled calls with
+            // slots.
             !session.parked_requests.is_empty() || !session.cancelled_at.is_empty()
         });
         for (acquire, call) in ended_requests {
@@ -171,8 +178,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Records if heartbeats may be missing through the cluster's own fault: this node has stalled, is overloaded or cannot
-    /// write, or it has lost a follower through which workers may have sent them.
+    /// Records if heartbeats may be missing through the cluster's own fault: this node has stalled, is
+    /// overloaded or cannot write, or it has lost a follower through which workers may have sent them.
     fn check_for_disruption(&mut self, node: &Node<C>, now: Nanos) {
         let members = node.machine.members().by_id.keys();
         let peers_in_contact = members.filter(|id| node.recent_peer(**id).is_some()).count();
@@ -238,7 +245,8 @@ fn pause_session<C>(session: &mut Session<C>, waiters: &mut Waiters<C>) {
     }
 }
 
-/// Queues a `MarkSilent` command for each permit that still depends on the worker's heartbeats. Returns how many it queued.
+/// Queues a `MarkSilent` command for each permit that still depends on the worker's heartbeats. Returns how
+/// many it queued.
 fn mark_permits_silent<C>(
     worker: &Worker,
     session: &mut Session<C>,

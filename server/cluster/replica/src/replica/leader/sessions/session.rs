@@ -17,8 +17,8 @@ pub struct Sessions<C> {
     pub by_worker: BTreeMap<Worker, Session<C>>,
     /// When the leader last looked for silent sessions.
     pub checked_at: Nanos,
-    /// The last time at which a problem in the cluster, such as overload, may have delayed heartbeats. Silence before this time
-    /// does not count towards freeing a worker's slots.
+    /// The last time at which a problem in the cluster, such as overload, may have delayed heartbeats.
+    /// Silence before this time does not count towards freeing a worker's slots.
     pub last_disruption_at: Nanos,
     /// How many peers responded at the last check.
     pub peers_in_contact: usize,
@@ -83,8 +83,8 @@ impl<C> Sessions<C> {
 }
 
 impl<C> Session<C> {
-    /// Forgets answered requests and ended permits. It does so only after their number has doubled, so that the cost for each
-    /// request is constant.
+    /// Forgets answered requests and ended permits. It does so only after their number has doubled, so that
+    /// the cost for each request is constant.
     pub fn prune(&mut self, worker: &Worker, open: &OpenRequests, limiter: &Limiter) {
         if self.waiting.len() + self.permits.len() <= 2 * self.pruned_size {
             return;

@@ -1,5 +1,5 @@
-//! Commands that are proposed but not applied yet. The waiting queue must account for them when it picks requests to grant, so it
-//! works on a copy of the resource that has these commands applied.
+//! Commands that are proposed but not applied yet. The waiting queue must account for them when it picks
+//! requests to grant, so it works on a copy of the resource that has these commands applied.
 
 use std::collections::VecDeque;
 
@@ -7,12 +7,12 @@ use tollgate_limiter::{Command, Limiter, ResourceName, Stamp};
 
 use crate::replica::leader::proposing::{DraftEntry, Proposal};
 
-/// The maximum number of proposed commands that are simulated on a copy of a resource. If a resource has more, the leader grants
-/// none of its waiting requests until Raft has applied those commands.
+/// The maximum number of proposed commands that are simulated on a copy of a resource. If a resource has
+/// more, the leader grants none of its waiting requests until Raft has applied those commands.
 const DRY_RUN_COMMANDS_MAX: usize = 1_024;
 
-/// Whether the command's resource is known in advance. A request that accepts alternatives cannot be simulated on one resource
-/// alone, because the other resources affect which resource it gets.
+/// Whether the command's resource is known in advance. A request that accepts alternatives cannot be
+/// simulated on one resource alone, because the other resources affect which resource it gets.
 fn has_fixed_resource(command: &Command) -> bool {
     match command {
         Command::Acquire(acquire) => acquire.alternatives.is_empty(),
@@ -28,21 +28,22 @@ pub struct InFlight<'a, C> {
 }
 
 impl<C> InFlight<'_, C> {
-    /// Whether the leader may grant a waiting request of `resource` now. Normally it first waits until the resource's proposed
-    /// commands are applied. It skips that wait for a resource with concurrency slots, because free slots would stay unused
-    /// meanwhile.
+    /// Whether the leader may grant a waiting request of `resource` now. Normally it first waits until the
+    /// resource's proposed commands are applied. It skips that wait for a resource with concurrency slots,
+    /// because free slots would stay unused meanwhile.
     pub fn may_grant(&self, resource: &ResourceName) -> bool {
         self.has_nothing_in_flight(resource)
             || (self.limiter.has_slots(resource) && self.is_predictable(resource))
     }
 
-    /// Returns a copy of the resource with its in-flight commands applied, or `None` if no commands are in flight.
-    /// Unlike `copy_if_predictable`, it relies on the caller to check `may_grant`.
+    /// Returns a copy of the resource with its in-flight commands applied, or `None` if no commands are in
+    /// flight. Unlike `copy_if_predictable`, it relies on the caller to check `may_grant`.
     pub fn copy_if_busy(&self, resource: &ResourceName) -> Option<Limiter> {
         if self.has_nothing_in_flight(resource) { None } else { self.dry_run(resource) }
     }
 
-    /// Returns a copy of the resource with its in-flight commands applied, or `None` if their effect cannot be predicted.
+    /// Returns a copy of the resource with its in-flight commands applied, or `None` if their effect cannot
+    /// be predicted.
     pub fn copy_if_predictable(&self, resource: &ResourceName) -> Option<Limiter> {
         if self.is_predictable(resource) { self.dry_run(resource) } else { None }
     }
@@ -51,7 +52,8 @@ impl<C> InFlight<'_, C> {
         self.commands(resource).next().is_none()
     }
 
-    /// Whether the resource's in-flight commands can be simulated: there are few enough, and none depends on another resource.
+    /// Whether the resource's in-flight commands can be simulated: there are few enough, and none depends on
+    /// another resource.
     fn is_predictable(&self, resource: &ResourceName) -> bool {
         let mut commands = self.commands(resource).map(|(_, command)| command);
         if !commands.by_ref().take(DRY_RUN_COMMANDS_MAX).all(has_fixed_resource) {
@@ -76,9 +78,11 @@ impl<C> InFlight<'_, C> {
                     continue;
                 }
             };
-            // `commands` returns a request for every resource that it names, but the request debits only the chosen one.
+            // `commands` returns a request for every resource that it names, but the request debits only the
+            // chosen one.
             if acquire.choice(alternative).is_some_and(|choice| choice.resource == *resource) {
-                // Ignore a denial or error in this dry run: the request will get the same result when its log entry is applied.
+                // Ignore a denial or error in this dry run: the request will get the same result when its log
+                // entry is applied.
                 let _ = copy.dry_run_acquire(stamp, acquire, alternative);
             }
         }

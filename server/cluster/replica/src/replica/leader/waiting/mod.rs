@@ -1,28 +1,33 @@
 //! Requests that wait on the leader until their resource has room, and it is their turn.
 //!
-//! The queue (crate `tollgate-queue`) decides whose turn it is. This file adds requests to the queue, and proposes the
-//! requests that it chooses.
+//! The queue (crate `tollgate-queue`) decides whose turn it is. This file adds requests to the queue, and
+//! proposes the requests that it chooses.
 //!
 //! # The path of a request
 //!
 //! 1. `enter_waiting_queue` adds a request that cannot be granted yet.
 //! 2. [`queue_updates`] notifies the queue when capacity is freed.
-//! 3. `serve_waiters` takes the request out. `propose_waiter` adds it to the next log entry, or `end_wait` denies it.
-//! 4. [`super::apply`] replies once the entry is applied. If the capacity is gone by then, `requeue` returns to step 1.
+//! 3. `serve_waiters` takes the request out. `propose_waiter` adds it to the next log entry, or `end_wait`
+//!    denies it.
+//! 4. [`super::apply`] replies once the entry is applied. If the capacity is gone by then, `requeue` returns
+//!    to step 1.
 //!
-//! A client can cancel its request at any step. `cancel` takes the request out of the queue if it is there. Otherwise a later
-//! step drops the request because `wants_reply` is false, or gives its permit back if it was already proposed and is granted.
+//! A client can cancel its request at any step. `cancel` takes the request out of the queue if it is there.
+//! Otherwise a later step drops the request because `wants_reply` is false, or gives its permit back if it
+//! was already proposed and is granted.
 //!
 //! # The queue and the log
 //!
-//! * The queue tests its choices on the applied state, so that only requests that will be granted are proposed. That state lacks
-//!   the pending proposals, so the queue normally skips a resource until its proposed requests are applied.
+//! * The queue tests its choices on the applied state, so that only requests that will be granted are
+//!   proposed. That state lacks the pending proposals, so the queue normally skips a resource until its
+//!   proposed requests are applied.
 //! * That pause would waste free concurrency slots, and the refill of a small token bucket
-//!   ([`Leader::propose_backdated_grants`]). For these, the queue chooses at once, on a copy of the resource that includes the
-//!   proposals ([`in_flight`]).
-//! * The queue is not replicated, and ends with the leadership. Waiting callers learn that their call had no effect, and retry at
-//!   the next leader with the time that they have waited. For its first [`waiters::RESEND_GRACE_PERIOD`], a new leader
-//!   grants no waiting request at a resource that receives such retries, so that they regain their old order.
+//!   ([`Leader::propose_backdated_grants`]). For these, the queue chooses at once, on a copy of the resource
+//!   that includes the proposals ([`in_flight`]).
+//! * The queue is not replicated, and ends with the leadership. Waiting callers learn that their call had no
+//!   effect, and retry at the next leader with the time that they have waited. For its first
+//!   [`waiters::RESEND_GRACE_PERIOD`], a new leader grants no waiting request at a resource that receives
+//!   such retries, so that they regain their old order.
 
 mod in_flight;
 mod open_requests;
@@ -43,7 +48,8 @@ use crate::{
     replica::{CallSubject, Effect, node::Node},
 };
 
-/// The maximum number of waiting requests proposed in one log entry. The other requests go into the next entry.
+/// The maximum number of waiting requests proposed in one log entry. The other requests go into the next
+/// entry.
 const GRANTS_PER_ENTRY_MAX: usize = 256;
 
 /// The retry delay suggested to a caller that found the waiting queue full.
@@ -61,8 +67,8 @@ impl<C> Leader<C> {
         queues.map(|(resource, waiting)| (resource.clone(), waiting)).collect()
     }
 
-    /// Handles a client's cancellation of a permit request, by removing the request from the waiting queue. If the request is
-    /// already proposed, its permit is given back after the grant.
+    /// Handles a client's cancellation of a permit request, by removing the request from the waiting queue.
+    /// If the request is already proposed, its permit is given back after the grant.
     pub fn cancel(&mut self, node: &mut Node<C>, number: CallNumber, now: ClockReading) {
         if seeded_bug!("cancelled-is-granted") {
             return;
@@ -73,8 +79,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Adds a request to the waiting queue, or rejects it if the queue is full. If the worker's heartbeats have stopped, the
-    /// request is parked in the worker's session instead.
+    /// Adds a request to the waiting queue, or rejects it if the queue is full. If the worker's heartbeats
+    /// have stopped, the request is parked in the worker's session instead.
     pub(super) fn enter_waiting_queue(
         &mut self,
         node: &mut Node<C>,
@@ -115,7 +121,8 @@ impl<C> Leader<C> {
         self.enqueue_or_reject(node, acquire, call, queue_time);
     }
 
-    /// Inserts a request into the waiting queue, and remembers its id there for cancellation. Rejects it if the queue is full.
+    /// Inserts a request into the waiting queue, and remembers its id there for cancellation. Rejects it if
+    /// the queue is full.
     fn enqueue_or_reject(
         &mut self,
         node: &mut Node<C>,
@@ -142,7 +149,8 @@ impl<C> Leader<C> {
         };
         match entered {
             Ok(waiter_id) => {
-                // `open` tracks where each request is, for `cancel`. It omits requests whose client did not ask to wait.
+                // `open` tracks where each request is, for `cancel`. It omits requests whose client did not
+                // ask to wait.
                 if may_wait {
                     self.waiters.open.track_in_queue(number, waiter_id, team);
                 }
@@ -157,7 +165,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Adds the waiting requests that can be granted now to the log entry, and replies to the requests whose wait has ended.
+    /// Adds the waiting requests that can be granted now to the log entry, and replies to the requests whose
+    /// wait has ended.
     pub(super) fn serve_waiters(
         &mut self,
         node: &mut Node<C>,
@@ -177,8 +186,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Replies to the requests whose wait has timed out. Used while the leader cannot propose log entries, and so cannot grant
-    /// any request.
+    /// Replies to the requests whose wait has timed out. Used while the leader cannot propose log entries,
+    /// and so cannot grant any request.
     pub(super) fn time_out_waiters(&mut self, node: &mut Node<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let max_grants = 0;
@@ -189,8 +198,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Removes and returns up to `max_grants` requests that can be granted (`Turn::Propose`), and the requests whose wait has
-    /// ended (`Turn::Refuse`).
+    /// Removes and returns up to `max_grants` requests that can be granted (`Turn::Propose`), and the
+    /// requests whose wait has ended (`Turn::Refuse`).
     fn dequeue_ready(
         &mut self,
         node: &Node<C>,
@@ -207,8 +216,9 @@ impl<C> Leader<C> {
         self.waiters.dequeue_ready(queue_time, max_grants, &in_flight)
     }
 
-    /// Adds a request that the queue has chosen to the log entry, unless its access token was revoked or expired while it waited.
-    /// `alternative` is the index of the chosen resource: 0 is the request's own, and 1 its first alternative.
+    /// Adds a request that the queue has chosen to the log entry, unless its access token was revoked or
+    /// expired while it waited. `alternative` is the index of the chosen resource: 0 is the request's own,
+    /// and 1 its first alternative.
     pub(super) fn propose_waiter(
         &mut self,
         node: &mut Node<C>,
@@ -234,7 +244,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Rejects a waiting request whose token was revoked or has expired. The next request in the queue gets the capacity instead.
+    /// Rejects a waiting request whose token was revoked or has expired. The next request in the queue gets
+    /// the capacity instead.
     fn refuse_revoked(&mut self, node: &mut Node<C>, acquire: &Acquire, call: OpenCall<C>) {
         self.waiters.stop_tracking(&call);
         for resource in acquire.resources() {
@@ -260,8 +271,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Returns a request to the command queue, because its resource was created from a template and has since been removed.
-    /// Proposing the request creates the resource again.
+    /// Returns a request to the command queue, because its resource was created from a template and has since
+    /// been removed. Proposing the request creates the resource again.
     fn return_to_command_queue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>) {
         if call.may_wait() {
             self.waiters.open.track_outside_queue(call.number, acquire.team);
@@ -269,7 +280,8 @@ impl<C> Leader<C> {
         self.command_queue.push_for_client(Command::Acquire(acquire), call);
     }
 
-    /// Returns a request to the waiting queue after a failed proposal or a paused session, unless its client has cancelled it.
+    /// Returns a request to the waiting queue after a failed proposal or a paused session, unless its client
+    /// has cancelled it.
     pub(super) fn requeue(
         &mut self,
         node: &mut Node<C>,

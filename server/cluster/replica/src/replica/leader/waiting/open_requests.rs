@@ -1,7 +1,7 @@
 //! Tracks each permit request that may wait, from its arrival until it is answered or cancelled.
 //!
-//! A cancellation names only the number of its call, so the leader looks here for the request's id in the waiting queue. The
-//! requests are also counted by team, because one team may fill only a part of the queue.
+//! A cancellation names only the number of its call, so the leader looks here for the request's id in the
+//! waiting queue. The requests are also counted by team, because one team may fill only a part of the queue.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -10,7 +10,8 @@ use tollgate_queue::WaiterId;
 
 use crate::call::CallNumber;
 
-/// The unanswered permit requests that may wait. Each has a team and, while it is in the waiting queue, a waiter id.
+/// The unanswered permit requests that may wait. Each has a team and, while it is in the waiting queue, a
+/// waiter id.
 #[derive(Default)]
 pub struct OpenRequests {
     by_number: BTreeMap<CallNumber, OpenRequest>,
@@ -28,7 +29,8 @@ impl OpenRequests {
         self.track(number, Some(waiter_id), team);
     }
 
-    /// Records that a request is outside the waiting queue, for example in a proposal. Starts tracking the request if it is new.
+    /// Records that a request is outside the waiting queue, for example in a proposal. Starts tracking the
+    /// request if it is new.
     pub fn track_outside_queue(&mut self, number: CallNumber, team: Option<TokenId>) {
         self.track(number, None, team);
     }
@@ -45,8 +47,8 @@ impl OpenRequests {
         }
     }
 
-    /// Stops tracking a request that was answered or cancelled. If the request is in the waiting queue, returns its id in that
-    /// queue.
+    /// Stops tracking a request that was answered or cancelled. If the request is in the waiting queue,
+    /// returns its id in that queue.
     pub fn remove(&mut self, number: CallNumber) -> Option<WaiterId> {
         let OpenRequest { waiter_id, team } = self.by_number.remove(&number)?;
         if let Some(team) = team

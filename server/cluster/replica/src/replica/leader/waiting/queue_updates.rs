@@ -1,8 +1,8 @@
 //! Notifies the waiting queue of changes that may unblock its requests.
 //!
-//! The queue does not watch the limiter. So after each applied log entry, the leader reports the capacity that the entry freed,
-//! and the resources that it changed, for example by raising a limit. Freed concurrency slots are also reported earlier, while
-//! the entry is built.
+//! The queue does not watch the limiter. So after each applied log entry, the leader reports the capacity
+//! that the entry freed, and the resources that it changed, for example by raising a limit. Freed concurrency
+//! slots are also reported earlier, while the entry is built.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ use crate::{
 };
 
 impl<C> Leader<C> {
-    /// If the command frees concurrency slots, wakes the requests that wait for them, so that the same log entry can grant the
-    /// slots again. Otherwise the slots would stay unused until the next entry commits.
+    /// If the command frees concurrency slots, wakes the requests that wait for them, so that the same log
+    /// entry can grant the slots again. Otherwise the slots would stay unused until the next entry commits.
     pub fn offer_freed_slots_to_queue(
         &mut self,
         node: &Node<C>,
@@ -33,8 +33,8 @@ impl<C> Leader<C> {
             && self.waiters.has_waiters(&freed.resource)
             && limiter.has_slots(&freed.resource)
         {
-            // The queue tries its grants on a copy of the resource. Record that this command, which is added to the entry next,
-            // affects the resource, so that the copy has the free slots.
+            // The queue tries its grants on a copy of the resource. Record that this command, which is added
+            // to the entry next, affects the resource, so that the copy has the free slots.
             draft.index_next_command([&freed.resource]);
             self.waiters.queue.on_capacity_freed(&freed, limiter);
         }
@@ -49,7 +49,8 @@ impl<C> Leader<C> {
         entry.commands.iter().filter_map(|command| limiter.freed_by(command)).collect()
     }
 
-    /// Tells the waiting queue which resources an applied log entry has changed, and which capacity the entry has freed.
+    /// Tells the waiting queue which resources an applied log entry has changed, and which capacity the entry
+    /// has freed.
     pub fn report_to_queue(
         &mut self,
         node: &Node<C>,
@@ -75,8 +76,8 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Checks all waiting requests again after the log version has risen. An upgrade can lift a temporary rate reduction that was
-    /// blocking them.
+    /// Checks all waiting requests again after the log version has risen. An upgrade can lift a temporary
+    /// rate reduction that was blocking them.
     pub fn recheck_all_waiting(&mut self) {
         let all_queue_lengths = self.waiters.queue.longest(usize::MAX);
         let resources: Vec<_> = all_queue_lengths.into_iter().map(|(resource, _)| resource.clone()).collect();
@@ -90,13 +91,14 @@ impl<C> Leader<C> {
 /// Returns the resource whose waiting requests must be checked again after this command, if any.
 fn resource_to_recheck<'a>(command: &'a Command, result: &CommandResult) -> Option<&'a ResourceName> {
     match result {
-        // A request that was rejected, or got the permit of an earlier attempt, did not use capacity that the queue had counted
-        // as used. The queue cannot predict these outcomes: it does not know request ids, a token's usage of other resources, the
-        // number of leases, or feedback that has just arrived.
+        // A request that was rejected, or got the permit of an earlier attempt, did not use capacity that the
+        // queue had counted as used. The queue cannot predict these outcomes: it does not know request ids, a
+        // token's usage of other resources, the number of leases, or feedback that has just arrived.
         Ok(CommandOutcome::Denied(_)) | Err(_) => requested_resource(command),
         Ok(CommandOutcome::Granted(grant)) if grant.replayed => requested_resource(command),
         Ok(CommandOutcome::Restricted) => restricted_resource(command),
-        // An administrative change, such as a higher limit, can unblock requests. Invalidating cached responses cannot.
+        // An administrative change, such as a higher limit, can unblock requests. Invalidating cached
+        // responses cannot.
         Ok(_) => command.administered_resource(),
     }
 }

@@ -1,7 +1,7 @@
 //! The requests that wait on the leader, and the indexes by which they are found.
 //!
-//! This file wraps the waiting queue, and decides when the leader checks it. A check yields *turns*: requests that leave the
-//! queue, either to be granted or with a final result such as a timeout.
+//! This file wraps the waiting queue, and decides when the leader checks it. A check yields *turns*: requests
+//! that leave the queue, either to be granted or with a final result such as a timeout.
 //!
 //! If a resource has commands [in flight](InFlight), the queue checks its requests against
 //! a *predicted state*: a copy of the resource with those commands applied.
@@ -18,8 +18,8 @@ use tollgate_queue::{QueueTime, Turn, Waiter, WaitingQueue};
 use super::{InFlight, OpenRequests};
 use crate::call::{CallNumber, OpenCall};
 
-/// The minimum time between two timer-driven checks of whether waiting requests can be granted. An event, such as a release,
-/// triggers a check at once.
+/// The minimum time between two timer-driven checks of whether waiting requests can be granted. An event,
+/// such as a release, triggers a check at once.
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(1);
 
 /// A wake-up time that is always due.
@@ -33,14 +33,14 @@ pub const RESEND_GRACE_PERIOD: Nanos = Nanos::from_millis(200);
 pub struct ResentRequests {
     /// The resources that the resent requests wait for.
     resources: BTreeSet<ResourceName>,
-    /// The end of the grace period in which the previous leader's waiting requests can be resent and regain their order. Until
-    /// then, no waiting request is granted at `resources`.
+    /// The end of the grace period in which the previous leader's waiting requests can be resent and regain
+    /// their order. Until then, no waiting request is granted at `resources`.
     grace_ends_at: Nanos,
 }
 
 impl ResentRequests {
-    /// Records that a request from the previous leader's queue was resent. If this leader's grace period is still running, grants
-    /// for the request's resources are paused until it ends.
+    /// Records that a request from the previous leader's queue was resent. If this leader's grace period is
+    /// still running, grants for the request's resources are paused until it ends.
     pub fn record<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceName>, now: Nanos) {
         if now < self.grace_ends_at {
             self.resources.extend(resources.cloned());
@@ -55,18 +55,19 @@ impl ResentRequests {
 /// The waiting requests, in one term of this node as the leader.
 pub struct Waiters<C> {
     pub queue: WaitingQueue<OpenCall<C>>,
-    /// All unanswered requests that may wait, whether or not they are in `queue` right now. Cancelling a request removes it.
+    /// All unanswered requests that may wait, whether or not they are in `queue` right now. Cancelling a
+    /// request removes it.
     pub open: OpenRequests,
     /// The retries that cannot be decided yet, oldest first.
     retries: VecDeque<HeldRetry<C>>,
     pub resent: ResentRequests,
     // When the queue was last checked for requests that can be granted.
     checked_at: Nanos,
-    // Whether the last check of the waiting queue skipped a resource at which nothing could be proposed yet. If so, the queue is
-    // checked again when a log entry is applied.
+    // Whether the last check of the waiting queue skipped a resource at which nothing could be proposed yet.
+    // If so, the queue is checked again when a log entry is applied.
     has_skipped_resource: bool,
-    // Whether the waiting queue must be checked at once, because an applied log entry may have unblocked waiting requests or
-    // retries.
+    // Whether the waiting queue must be checked at once, because an applied log entry may have unblocked
+    // waiting requests or retries.
     must_check_at_once: bool,
 }
 
@@ -93,28 +94,31 @@ impl<C> Default for Waiters<C> {
 }
 
 impl<C> Waiters<C> {
-    /// Starts a new leader's grace period. During it, clients can resend the requests from the previous leader's queue, and those
-    /// requests regain their order. Called once this leader has applied the first log entry of its term.
+    /// Starts a new leader's grace period. During it, clients can resend the requests from the previous
+    /// leader's queue, and those requests regain their order. Called once this leader has applied the first
+    /// log entry of its term.
     pub fn begin_grace_period(&mut self, now: Nanos) {
         let grace =
             if seeded_bug!("return-grace-stays") { Nanos::from_secs(20) } else { RESEND_GRACE_PERIOD };
         self.resent.grace_ends_at = now + grace;
     }
 
-    /// Stops tracking a request that its client has cancelled. Returns the request if it was in the waiting queue.
+    /// Stops tracking a request that its client has cancelled. Returns the request if it was in the waiting
+    /// queue.
     pub fn cancel(&mut self, number: CallNumber) -> Option<Waiter<OpenCall<C>>> {
         let waiter_id = self.open.remove(number)?;
         self.queue.leave(waiter_id)
     }
 
-    /// Takes a request out of the waiting queue. Its client still wants a reply, so the request stays tracked.
+    /// Takes a request out of the waiting queue. Its client still wants a reply, so the request stays
+    /// tracked.
     pub fn take_out_of_queue(&mut self, number: CallNumber) -> Option<Waiter<OpenCall<C>>> {
         let waiter_id = self.open.take_waiter_id(number)?;
         self.queue.leave(waiter_id)
     }
 
-    /// Whether the caller still wants the reply. Always true for a request that is not allowed to wait, because the cancellation
-    /// of such requests is not tracked.
+    /// Whether the caller still wants the reply. Always true for a request that is not allowed to wait,
+    /// because the cancellation of such requests is not tracked.
     pub fn wants_reply(&self, call: &OpenCall<C>) -> bool {
         !call.may_wait() || self.open.contains(call.number)
     }
@@ -136,8 +140,8 @@ impl<C> Waiters<C> {
         !self.retries.is_empty() || self.is_check_due(now)
     }
 
-    /// Removes and returns the waiting requests that can be granted now, up to `max_grants` of them, and the requests whose wait
-    /// has timed out. Skips resources for which [`InFlight::may_grant`] is false.
+    /// Removes and returns the waiting requests that can be granted now, up to `max_grants` of them, and the
+    /// requests whose wait has timed out. Skips resources for which [`InFlight::may_grant`] is false.
     pub fn dequeue_ready(
         &mut self,
         queue_time: QueueTime,
@@ -169,8 +173,8 @@ impl<C> Waiters<C> {
         turns
     }
 
-    /// Removes and returns the waiting requests that a token bucket could have granted between the times `since` and `queue_time`.
-    /// See [`WaitingQueue::catch_up`].
+    /// Removes and returns the waiting requests that a token bucket could have granted between the times
+    /// `since` and `queue_time`. See [`WaitingQueue::catch_up`].
     pub fn dequeue_backdated(
         &mut self,
         since: QueueTime,
@@ -194,8 +198,8 @@ impl<C> Waiters<C> {
         self.has_skipped_resource || self.queue.next_wake().is_some_and(|wake| wake <= now)
     }
 
-    /// Schedules another check of the waiting queue if any request or retry was waiting for a log entry to be applied. Called
-    /// when a log entry of this leader was applied.
+    /// Schedules another check of the waiting queue if any request or retry was waiting for a log entry to be
+    /// applied. Called when a log entry of this leader was applied.
     pub fn wake_if_blocked_on_log(&mut self) {
         self.must_check_at_once = self.has_skipped_resource || !self.retries.is_empty();
     }
@@ -205,8 +209,8 @@ impl<C> Waiters<C> {
         self.must_check_at_once = true;
     }
 
-    /// Holds a retried request until the log is applied up to `awaited_index`, because those entries may grant the
-    /// request's earlier attempt.
+    /// Holds a retried request until the log is applied up to `awaited_index`, because those entries may
+    /// grant the request's earlier attempt.
     pub fn hold_retry(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, awaited_index: u64) {
         self.retries.push_back(HeldRetry { awaited_index, acquire, call });
     }
@@ -232,8 +236,8 @@ impl<C> Waiters<C> {
             return Some(AT_ONCE);
         }
         let wake = self.queue.next_wake().map(|wake| wake.max(self.checked_at + CHECK_INTERVAL));
-        // A new leader pauses some grants for a short grace period. Also wake when that period ends, because no event signals its
-        // end.
+        // A new leader pauses some grants for a short grace period. Also wake when that period ends, because
+        // no event signals its end.
         let grace_end = self.resent.grace_ends_at;
         if self.has_skipped_resource && grace_end > self.checked_at {
             return Some(wake.map_or(grace_end, |wake| wake.min(grace_end)));

@@ -11,7 +11,8 @@ mod fuzz_check;
 #[path = "../../../../../../../tests/fuzz/checks/input.rs"]
 mod input;
 
-/// Sample responses. `$` stands for a link that must be rewritten, and `%` for a link that must stay unchanged.
+/// Sample responses. `$` stands for a link that must be rewritten, and `%` for a link that must stay
+/// unchanged.
 const PAGES: [&str; 7] = [
     r#"{"results": [{"url": "%", "note": "\"next\": \"%\""}], "paging": {"next": {"after": "7", "link": "$"}}}"#,
     r#"{"value":[],"@odata.nextLink":"$","members@odata.nextLink" : "$"}"#,

@@ -8,12 +8,14 @@
 //! | `end_and_report` | the response is relayed | as `add_details` says | yes | no |
 //! | `end` | only the outcome is left to report | as `add_details` says | no | no |
 //!
-//! The first three wait because a retry may follow, whose permit request must reach the cluster after the release.
+//! The first three wait because a retry may follow, whose permit request must reach the cluster after the
+//! release.
 //!
 //! A ticket with a share has
 //! nothing to release, and reports in a separate request.
 //!
-//! A batch call groups its parts by subject and operation. Its ticket also owns the other groups' tickets, `earlier_groups`.
+//! A batch call groups its parts by subject and operation. Its ticket also owns the other groups' tickets,
+//! `earlier_groups`.
 
 use std::{mem, time::Duration};
 
@@ -25,23 +27,26 @@ use tracing::debug;
 use super::Ticket;
 use crate::state::labels::Labels;
 
-/// How long the proxy waits for the cluster to acknowledge feedback or a release. It is longer than a leader failover.
+/// How long the proxy waits for the cluster to acknowledge feedback or a release. It is longer than a leader
+/// failover.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How long the proxy tries to return an unused permit. If the cluster is unavailable for longer, the permit stays spent.
+/// How long the proxy tries to return an unused permit. If the cluster is unavailable for longer, the permit
+/// stays spent.
 const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(30);
 
 impl Ticket {
-    /// Returns the permit of a call that was not sent. Waits for the cluster's acknowledgement, because the call's next permit
-    /// request could be denied while this permit still counts.
+    /// Returns the permit of a call that was not sent. Waits for the cluster's acknowledgement, because the
+    /// call's next permit request could be denied while this permit still counts.
     ///
-    /// The release reports a cost of 0 rather than the outcome `NotSent`, from which the cluster would conclude that its permits
-    /// arrive too late.
+    /// The release reports a cost of 0 rather than the outcome `NotSent`, from which the cluster would
+    /// conclude that its permits arrive too late.
     pub async fn give_back(self) {
         self.give_back_as(Outcome::Unknown).await;
     }
 
-    /// Like `give_back`, but tells the cluster if the permit has become too old, so that it can widen the tolerance.
+    /// Like `give_back`, but tells the cluster if the permit has become too old, so that it can widen the
+    /// tolerance.
     pub async fn give_back_late(self) {
         let outcome = if self.is_usable() { Outcome::Unknown } else { Outcome::NotSent };
         self.give_back_as(outcome).await;
@@ -60,8 +65,8 @@ impl Ticket {
         }
     }
 
-    /// Releases the permit of a call that the vendor has counted but not performed. The response is not reported, because an
-    /// expired access token must not open the key's circuit breaker.
+    /// Releases the permit of a call that the vendor has counted but not performed. The response is not
+    /// reported, because an expired access token must not open the key's circuit breaker.
     pub async fn end_unreported(mut self) {
         self.record_vendor_done();
         let mut tickets = mem::take(&mut self.earlier_groups);
@@ -78,15 +83,17 @@ impl Ticket {
         }
     }
 
-    /// Ends a failed call, and waits until the cluster has received the feedback. Returns the cluster's interpretation of the
-    /// vendor's response.
+    /// Ends a failed call, and waits until the cluster has received the feedback. Returns the cluster's
+    /// interpretation of the vendor's response.
     pub async fn fail(mut self, observation: &Observation, call_id: String) -> Option<Understood> {
-        // A vendor that has responded is no longer working on the call, so the release may free the concurrency slots.
+        // A vendor that has responded is no longer working on the call, so the release may free the
+        // concurrency slots.
         if let Observation::Answered(_) = observation {
             self.record_vendor_done();
         }
         let cluster_advice = self.report_failure(observation, call_id).await;
-        // The failure counts once, so the other groups of a batch are released without an outcome, in the background.
+        // The failure counts once, so the other groups of a batch are released without an outcome, in the
+        // background.
         for ticket in &mut self.earlier_groups {
             if let Some(permit) = ticket.permit.take_own() {
                 ticket.build_release(permit, Outcome::Unknown).detach_inline();
@@ -101,8 +108,8 @@ impl Ticket {
         cluster_advice
     }
 
-    /// Releases the permit and reports the failure. Returns the cluster's interpretation, or `None` if the cluster does not
-    /// respond. The proxy then decides about a retry by itself.
+    /// Releases the permit and reports the failure. Returns the cluster's interpretation, or `None` if the
+    /// cluster does not respond. The proxy then decides about a retry by itself.
     async fn report_failure(&mut self, observation: &Observation, call_id: String) -> Option<Understood> {
         let report = self.build_report(observation).call_id(&call_id);
         if let Some(permit) = self.permit.take_own() {
@@ -111,10 +118,12 @@ impl Ticket {
             let Observation::Answered(answer) = observation else {
                 return release.send().await.ok()?.understood;
             };
-            // An LLM call that gets an error response has used no LLM tokens, so release the reserved amounts.
+            // An LLM call that gets an error response has used no LLM tokens, so release the reserved
+            // amounts.
             let release = if self.counts_llm_tokens { self.with_amounts_refunded(release) } else { release };
-            // Send the vendor's response as part of the release. If the cluster no longer knows the permit, it ignores that
-            // response and returns no `understood`. The response is then reported in a separate request below.
+            // Send the vendor's response as part of the release. If the cluster no longer knows the permit,
+            // it ignores that response and returns no `understood`. The response is then reported in a
+            // separate request below.
             if let Some(cluster_advice) =
                 release.answer(&self.preset_name, answer.clone()).send().await.ok()?.understood
             {
@@ -122,8 +131,9 @@ impl Ticket {
             }
         }
         let cluster_advice = report.await.ok();
-        // Stop prefetching permits, unless the failure is an ordinary client error that concerns only this call. The cluster
-        // counts a shared permit as one call, so rare failures would otherwise look frequent.
+        // Stop prefetching permits, unless the failure is an ordinary client error that concerns only this
+        // call. The cluster counts a shared permit as one call, so rare failures would otherwise look
+        // frequent.
         let is_ordinary = cluster_advice.as_ref().is_some_and(|cluster_advice| {
             let blames_credential =
                 cluster_advice.verdict.is_some_and(|verdict| verdict.cause() == Cause::Credential);
@@ -148,7 +158,8 @@ impl Ticket {
         });
     }
 
-    /// Releases the permit in the background. `add_details` can extend the release, for example with the actual amounts.
+    /// Releases the permit in the background. `add_details` can extend the release, for example with the
+    /// actual amounts.
     pub fn end(mut self, outcome: Outcome, add_details: impl FnOnce(Release) -> Release) {
         for mut ticket in mem::take(&mut self.earlier_groups) {
             ticket.release_own_in_background(outcome, |release| release);
@@ -171,8 +182,9 @@ impl Ticket {
         }
     }
 
-    /// Builds a release without sending it. If no complete response has arrived, marks the release as unanswered. The cluster
-    /// then keeps the concurrency slots occupied, because the vendor may still be working on the call.
+    /// Builds a release without sending it. If no complete response has arrived, marks the release as
+    /// unanswered. The cluster then keeps the concurrency slots occupied, because the vendor may still be
+    /// working on the call.
     fn build_release(&self, permit: Permit, outcome: Outcome) -> Release {
         let mut release = permit.release().outcome(outcome);
         if let Some(time) = self.arrived_within {
@@ -187,8 +199,8 @@ impl Ticket {
         self.reserved_dimensions.iter().fold(release, |release, dimension| release.amount(dimension, 0))
     }
 
-    /// Whether this call's success must be reported to the cluster. If calls share a prefetched permit, only the first reports.
-    /// Ask only once, because this marks that permit as reported.
+    /// Whether this call's success must be reported to the cluster. If calls share a prefetched permit, only
+    /// the first reports. Ask only once, because this marks that permit as reported.
     pub fn claim_report(&self) -> bool {
         !self.permit.is_share() || self.instance.prefetch_pool.claim_report(&self.labels, &self.permit_id)
     }

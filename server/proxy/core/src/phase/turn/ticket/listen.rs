@@ -1,8 +1,8 @@
 //! Keeps listening for the response to a call that has timed out, or whose caller has hung up.
 //!
-//! A vendor usually finishes such a call, so only its response shows when the call's concurrency slots are really free. The proxy
-//! waits for that response in the background until the permit's lease ends. If none arrives, it drops the permits, which tells
-//! the cluster that the call went unanswered.
+//! A vendor usually finishes such a call, so only its response shows when the call's concurrency slots are
+//! really free. The proxy waits for that response in the background until the permit's lease ends. If none
+//! arrives, it drops the permits, which tells the cluster that the call went unanswered.
 //!
 //! A [`Ticket`] holds a call's permit, and the details that are needed to release it.
 
@@ -19,8 +19,9 @@ use crate::{call::Call, parts::body::Buffered};
 type VendorResponse =
     Pin<Box<dyn Future<Output = Result<Response<Incoming>, TrySendError<http::Request<Buffered>>>> + Send>>;
 
-/// A request that was sent to the vendor. If this guard is dropped before [`end`](InFlight::end), the caller has hung up. The
-/// drop then starts to listen in the background if it can, and reports the hang-up to the cluster.
+/// A request that was sent to the vendor. If this guard is dropped before [`end`](InFlight::end), the caller
+/// has hung up. The drop then starts to listen in the background if it can, and reports the hang-up to the
+/// cluster.
 pub struct InFlight<'c> {
     call: &'c mut Call,
     pub ticket: &'c mut Ticket,
@@ -44,16 +45,18 @@ impl<'c> InFlight<'c> {
         self.has_ended = true;
     }
 
-    /// Records that the proxy has stopped waiting for the response. The caller of this method reports the timeout.
+    /// Records that the proxy has stopped waiting for the response. The caller of this method reports the
+    /// timeout.
     pub fn time_out(mut self) {
         self.has_ended = true;
         self.start_listening(Abandoned::TimedOut);
     }
 
-    /// Stops renewing the call's permits, and spawns a task that releases them when the vendor responds. Returns whether the task
-    /// was started.
+    /// Stops renewing the call's permits, and spawns a task that releases them when the vendor responds.
+    /// Returns whether the task was started.
     ///
-    /// The proxy does not listen to a call whose response would be cached, because identical calls are waiting for its release.
+    /// The proxy does not listen to a call whose response would be cached, because identical calls are
+    /// waiting for its release.
     fn start_listening(&mut self, why: Abandoned) -> bool {
         // `is_unanswered` is true while the vendor may be working on a call that holds slots.
         let may_still_respond = self.ticket.is_unanswered && self.call.upload.is_complete();
@@ -101,15 +104,16 @@ impl Drop for InFlight<'_> {
         }
         let is_listening = self.start_listening(Abandoned::CallerHungUp);
         if is_listening {
-            // Report the hang-up as `Failed`, which stands for a failure on the caller's side with an unknown result at the
-            // vendor.
+            // Report the hang-up as `Failed`, which stands for a failure on the caller's side with an unknown
+            // result at the vendor.
             let report = self.ticket.build_report(&Observation::Failed).call_id(self.call.id());
             Ticket::send_in_background(report);
         }
     }
 }
 
-/// A permit that the background task releases when the late response arrives. The other fields are copied from its ticket.
+/// A permit that the background task releases when the late response arrives. The other fields are copied
+/// from its ticket.
 struct UnansweredPermit {
     permit: Permit,
     arrived_within: Option<Duration>,
@@ -117,7 +121,8 @@ struct UnansweredPermit {
 }
 
 impl UnansweredPermit {
-    /// Builds a release that also reports the response. `may_hide_errors` says that the body of a success may hold an error.
+    /// Builds a release that also reports the response. `may_hide_errors` says that the body of a success may
+    /// hold an error.
     fn release_with_feedback(self, head: &Parts, preset_name: &str, may_hide_errors: bool) -> Release {
         let answer = Answer::of(head.status, &head.headers);
         let release = self.release(head.status);
@@ -146,8 +151,8 @@ impl UnansweredPermit {
 }
 
 impl Ticket {
-    /// Takes the permit out of the ticket, and lets its lease run out. `None` if the permit is already gone, or if the ticket has
-    /// only a share of a prefetched permit, which needs no release.
+    /// Takes the permit out of the ticket, and lets its lease run out. `None` if the permit is already gone,
+    /// or if the ticket has only a share of a prefetched permit, which needs no release.
     fn stop_renewing(&mut self, call_id: Option<String>) -> Option<UnansweredPermit> {
         let permit = self.permit.take_own()?;
         permit.stop_renewing();

@@ -1,8 +1,10 @@
-//! A *ticket* is the permission to make one vendor call: either the call's own permit or a *share* of a prefetched permit.
+//! A *ticket* is the permission to make one vendor call: either the call's own permit or a *share* of a
+//! prefetched permit.
 //!
-//! The ticket follows the request through `record_sent`, `record_response_began` and `record_vendor_done`. Between the first and
-//! the last of these, the call is *unanswered*: if it times out then, its concurrency slots stay occupied, because the vendor may
-//! still be working. [`end`] lists the ways to release the permit.
+//! The ticket follows the request through `record_sent`, `record_response_began` and `record_vendor_done`.
+//! Between the first and the last of these, the call is *unanswered*: if it times out then, its concurrency
+//! slots stay occupied, because the vendor may still be working. [`end`] lists the ways to release the
+//! permit.
 
 mod end;
 mod listen;
@@ -18,9 +20,11 @@ use crate::{
     state::{cost::RefundableCall, instance::Instance, labels::Labels},
 };
 
-/// The largest `arrived_within` (time from the grant until the call reached the vendor) that the cluster accepts in a release.
+/// The largest `arrived_within` (time from the grant until the call reached the vendor) that the cluster
+/// accepts in a release.
 ///
-/// Sending this value makes the limits assume the worst case: that the call reached the vendor only at the moment it ended.
+/// Sending this value makes the limits assume the worst case: that the call reached the vendor only at the
+/// moment it ended.
 const ARRIVED_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 
 /// A call's permit, with the details that are needed to release it and to report the vendor's response.
@@ -40,17 +44,20 @@ pub struct Ticket {
     /// The name of the vendor credential that the permit was granted for.
     pub key: String,
     permit: TicketPermit,
-    /// The vendor may still be working on the request, so its concurrency slots must stay occupied. False without slots.
+    /// The vendor may still be working on the request, so its concurrency slots must stay occupied. False
+    /// without slots.
     is_unanswered: bool,
     /// An upper bound on the time from the grant until the request reached the vendor, if known.
     arrived_within: Option<Duration>,
-    /// A batch call needs one permit for each group of its parts. This ticket belongs to the last group, and owns the others.
+    /// A batch call needs one permit for each group of its parts. This ticket belongs to the last group, and
+    /// owns the others.
     pub(super) earlier_groups: Vec<Ticket>,
     /// The cost to debit if the vendor performs the call, in case it is more than a permit can acquire.
     pub(super) real_cost: Option<u64>,
     /// Whether the proxy may pause the ticket's key, because it knows that the call uses that key.
     knows_its_key: bool,
-    /// While this guard exists, denied calls know that part of this call's reserved cost may still be refunded.
+    /// While this guard exists, denied calls know that part of this call's reserved cost may still be
+    /// refunded.
     _refundable: Option<RefundableCall>,
 }
 
@@ -134,8 +141,9 @@ impl Ticket {
         }
     }
 
-    /// Records that the request is being sent, and estimates by when it will reach the vendor (`arrived_within`). A large upload
-    /// gets no estimate, because the vendor may count it against its limits at any time during the upload.
+    /// Records that the request is being sent, and estimates by when it will reach the vendor
+    /// (`arrived_within`). A large upload gets no estimate, because the vendor may count it against its
+    /// limits at any time during the upload.
     pub fn record_sent(&mut self, call: &Call) {
         self.set_unanswered(true);
         for ticket in &mut self.earlier_groups {
@@ -150,8 +158,9 @@ impl Ticket {
         self.arrived_within = Some((age + travel_time).min(ARRIVED_WITHIN_MAX));
     }
 
-    /// Records that the vendor's response took `delay` longer than usual. The request may have been held up in the network, so
-    /// the release will tell the cluster that the call may have reached the vendor that much later.
+    /// Records that the vendor's response took `delay` longer than usual. The request may have been held up
+    /// in the network, so the release will tell the cluster that the call may have reached the vendor that
+    /// much later.
     pub fn record_delay(&mut self, delay: Duration) {
         // Ignore a small delay, because the dispatch tolerance already covers ordinary network jitter.
         if delay > self.instance.upstream.context.settings.dispatch_tolerance / 2 {
@@ -163,24 +172,27 @@ impl Ticket {
         self.permit.own().is_some_and(|permit| !permit.slots().is_empty())
     }
 
-    /// Records that the response headers have arrived. The call still counts as unanswered until its body is complete. The
-    /// exception is a cluster older than 0.5.0, which would keep the concurrency slots for a whole lease if the body were lost.
+    /// Records that the response headers have arrived. The call still counts as unanswered until its body is
+    /// complete. The exception is a cluster older than 0.5.0, which would keep the concurrency slots for a
+    /// whole lease if the body were lost.
     pub fn record_response_began(&mut self) {
         let cluster_supports_unanswered = self.can_be_unanswered();
         self.set_unanswered(cluster_supports_unanswered);
         self.earlier_groups.iter_mut().for_each(Ticket::record_response_began);
     }
 
-    /// Records that the vendor is not working on the call: it has sent its response, or has not received the request.
+    /// Records that the vendor is not working on the call: it has sent its response, or has not received the
+    /// request.
     pub fn record_vendor_done(&mut self) {
         self.set_unanswered(false);
         self.earlier_groups.iter_mut().for_each(Ticket::record_vendor_done);
     }
 
-    /// Sets whether the permit's concurrency slots stay occupied if the call ends now, because the vendor may still be working.
+    /// Sets whether the permit's concurrency slots stay occupied if the call ends now, because the vendor may
+    /// still be working.
     ///
-    /// With a cluster older than 0.5.0, a cacheable call never keeps its slots. Identical calls in all proxies would otherwise
-    /// wait until its lease ends.
+    /// With a cluster older than 0.5.0, a cacheable call never keeps its slots. Identical calls in all
+    /// proxies would otherwise wait until its lease ends.
     fn set_unanswered(&mut self, is_unanswered: bool) {
         let would_block_identical_calls = self.is_for_cache && !self.can_be_unanswered();
         self.is_unanswered = is_unanswered && self.holds_slots() && !would_block_identical_calls;
@@ -191,8 +203,8 @@ impl Ticket {
         }
     }
 
-    /// Whether the cluster (0.5.0 or later) lets this permit be released as "unanswered". It then keeps the call's slots for less
-    /// than a whole lease, and makes its retries wait.
+    /// Whether the cluster (0.5.0 or later) lets this permit be released as "unanswered". It then keeps the
+    /// call's slots for less than a whole lease, and makes its retries wait.
     pub fn can_be_unanswered(&self) -> bool {
         self.permit.own().is_some_and(Permit::can_be_unanswered)
     }

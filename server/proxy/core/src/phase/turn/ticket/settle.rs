@@ -1,4 +1,5 @@
-//! Tells the cluster what a `Meter` has found in a response's body: the call's real cost, and refusals (rate limit errors).
+//! Tells the cluster what a `Meter` has found in a response's body: the call's real cost, and refusals (rate
+//! limit errors).
 
 use futures_util::future::join_all;
 use tollgate_client::{Observation, Outcome, Release};
@@ -11,8 +12,9 @@ use crate::phase::{
 };
 
 impl Ticket {
-    /// Reports a meter's findings. Waits until the cluster has received refusals, because the caller may otherwise send its
-    /// next call first. The call itself is never retried: the vendor may have performed a part of it.
+    /// Reports a meter's findings. Waits until the cluster has received refusals, because the caller may
+    /// otherwise send its next call first. The call itself is never retried: the vendor may have performed a
+    /// part of it.
     pub async fn report_findings(&self, findings: Vec<Finding>) {
         if !findings.is_empty() {
             Box::pin(join_all(findings.into_iter().map(|finding| self.report_finding(finding)))).await;
@@ -20,7 +22,8 @@ impl Ticket {
     }
 
     async fn report_finding(&self, finding: Finding) {
-        // Each group of a batch's parts has a ticket. `self` is that of the last group, or of a call that is no batch.
+        // Each group of a batch's parts has a ticket. `self` is that of the last group, or of a call that is
+        // no batch.
         let ticket = finding.group.and_then(|index| self.earlier_groups.get(index)).unwrap_or(self);
         let observation = Observation::Answered(finding.answer);
         if finding.is_out_of_credit && self.knows_its_key {
@@ -46,8 +49,9 @@ impl Ticket {
         add_details: impl FnOnce(Release) -> Release,
     ) {
         let Settlement { answer, amounts, background } = settlement;
-        // If the vendor continues an LLM call in the background, do not release the permit yet. A later call that fetches the
-        // result releases it with the real token counts. This is not done if other calls wait for its slots or its response.
+        // If the vendor continues an LLM call in the background, do not release the permit yet. A later call
+        // that fetches the result releases it with the real token counts. This is not done if other calls
+        // wait for its slots or its response.
         let others_may_wait = self.holds_slots() || self.is_for_cache;
         if !others_may_wait
             && let Some((response_id, llm_call)) = background

@@ -1,10 +1,13 @@
-//! The SQLite tables of the cache. Each response has a small row in `entries`, which is updated on each hit. Its headers and body
-//! are stored in `chunks`, whose rows never change. `tenants` says which customer an entry belongs to.
+//! The SQLite tables of the cache. Each response has a small row in `entries`, which is updated on each hit.
+//! Its headers and body are stored in `chunks`, whose rows never change. `tenants` says which customer an
+//! entry belongs to.
 //!
-//! The cluster decides which entries are valid: `version` is its count of invalidations, and `epoch` identifies the cluster.
+//! The cluster decides which entries are valid: `version` is its count of invalidations, and `epoch`
+//! identifies the cluster.
 //!
-//! In `tenants`, `id` is the entry's id, and `instance` is the customer's resource, such as `hubspot/4711`. `removed_at` is not a
-//! time: it is the tenant's version when a customer of that name was last removed, or 0.
+//! In `tenants`, `id` is the entry's id, and `instance` is the customer's resource, such as `hubspot/4711`.
+//! `removed_at` is not a time: it is the tenant's version when a customer of that name was last removed,
+//! or 0.
 
 use std::{
     collections::HashMap,
@@ -58,7 +61,8 @@ const FIRST_BODY_CHUNK: i64 = 1;
 /// How many leading bytes of a call's hash are stored as its cache key.
 const KEY_BYTES: usize = 16;
 
-/// The maximum number of entries that one round of expiry or eviction removes, so that it does not block lookups for long.
+/// The maximum number of entries that one round of expiry or eviction removes, so that it does not block
+/// lookups for long.
 const SWEPT_MAX: usize = 2_000;
 
 pub struct Database {
@@ -67,8 +71,8 @@ pub struct Database {
     /// The inode of the database file, to detect that the file was replaced.
     inode: u64,
     bytes_max: u64,
-    /// A counter that increases with each lookup and store. Entries record it as `last_use`, so that the least recently used can
-    /// be evicted.
+    /// A counter that increases with each lookup and store. Entries record it as `last_use`, so that the
+    /// least recently used can be evicted.
     uses: i64,
     /// The entries whose bodies are being sent to callers. An entry is not removed while it is being read.
     readers: HashMap<i64, Weak<()>>,
@@ -79,7 +83,8 @@ pub struct Database {
     lock: File,
 }
 
-/// A cache hit: the serialized status and headers, the body's first chunk, and a reader for any further chunks.
+/// A cache hit: the serialized status and headers, the body's first chunk, and a reader for any further
+/// chunks.
 pub struct FoundEntry {
     pub head: Bytes,
     pub start: Bytes,
@@ -91,7 +96,8 @@ pub struct FoundEntry {
 pub struct Reader {
     entry: i64,
     chunks: Range<i64>,
-    /// Protects the entry from eviction while the reader exists. `Database::readers` has the matching weak reference.
+    /// Protects the entry from eviction while the reader exists. `Database::readers` has the matching weak
+    /// reference.
     pin: Arc<()>,
 }
 
@@ -101,8 +107,8 @@ impl Database {
         let lock = File::open(directory)?;
         lock.try_lock()
             .map_err(|_| io::Error::other("another proxy uses this directory; give each its own"))?;
-        // Delete the cache files of Tollgate 0.3.0, which kept each response in its own file under a cache key that ignored some
-        // credentials.
+        // Delete the cache files of Tollgate 0.3.0, which kept each response in its own file under a cache
+        // key that ignored some credentials.
         remove_files(directory, |name| name.ends_with(".answer"))?;
         let (connection, inode, uses) = connect(directory).or_else(|error| {
             warn!(%error, "the cache cannot be read, and starts empty");
@@ -122,8 +128,9 @@ impl Database {
         })
     }
 
-    /// Looks up a cached response that is still valid. On a hit, updates the entry to the cluster's current cache version.
-    /// Without that update, a valid entry would eventually be lost, because the cluster treats very old versions as invalid.
+    /// Looks up a cached response that is still valid. On a hit, updates the entry to the cluster's current
+    /// cache version. Without that update, a valid entry would eventually be lost, because the cluster treats
+    /// very old versions as invalid.
     pub fn find(&mut self, lookup: &Lookup, now: u64) -> Result<Option<FoundEntry>> {
         self.uses += 1;
         let mut update = self.connection.prepare_cached(
@@ -144,7 +151,8 @@ impl Database {
         drop(update);
         let Some((entry, chunk_count, stored_at)) = row else { return Ok(None) };
 
-        // Read the body's first chunk now. A longer body gets a reader, which pins the entry against eviction.
+        // Read the body's first chunk now. A longer body gets a reader, which pins the entry against
+        // eviction.
         let start =
             if chunk_count > FIRST_BODY_CHUNK { self.chunk(entry, FIRST_BODY_CHUNK)? } else { Bytes::new() };
         let rest = self.open_reader(entry, (FIRST_BODY_CHUNK + 1)..chunk_count);
@@ -169,7 +177,8 @@ impl Database {
 
     /// The next chunk, or `None` at the end of the body.
     pub fn read(&self, reader: &mut Reader) -> Result<Option<Bytes>> {
-        // Fail if the database was recreated or the entry erased, because the entry's id may now belong to another response.
+        // Fail if the database was recreated or the entry erased, because the entry's id may now belong to
+        // another response.
         let is_still_pinned =
             self.readers.get(&reader.entry).is_some_and(|pin| pin.ptr_eq(&Arc::downgrade(&reader.pin)));
         if !is_still_pinned {
@@ -188,8 +197,8 @@ impl Database {
         self.uses += 1;
         let transaction = self.connection.unchecked_transaction()?;
         let key = &record.key[..KEY_BYTES];
-        // An existing entry with this cache key may still be streaming to callers. So clear its key and expire it, instead of
-        // deleting it.
+        // An existing entry with this cache key may still be streaming to callers. So clear its key and
+        // expire it, instead of deleting it.
         let retire_old_entry = "UPDATE entries SET key = NULL, expires_at = 0, last_use = 0 WHERE key = ?1";
         transaction.prepare_cached(retire_old_entry)?.execute([key])?;
 
@@ -217,9 +226,9 @@ impl Database {
         transaction.commit()
     }
 
-    /// Erases a removed tenant's responses. Also empties the write-ahead log, so that the files keep nothing of them.
-    /// `removed_at` is the tenant's version at its removal. The responses of a new customer with the same name have that version,
-    /// and stay.
+    /// Erases a removed tenant's responses. Also empties the write-ahead log, so that the files keep nothing
+    /// of them. `removed_at` is the tenant's version at its removal. The responses of a new customer with the
+    /// same name have that version, and stay.
     pub fn erase_tenant(&mut self, instance: &str, removed_at: u64) -> Result<()> {
         let mut select =
             self.connection.prepare_cached("SELECT id FROM tenants WHERE instance = ? AND removed_at < ?")?;
@@ -234,7 +243,8 @@ impl Database {
         self.connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")
     }
 
-    /// Recreates a damaged or deleted database, removes expired entries, and enforces the size limit. Returns the bytes in use.
+    /// Recreates a damaged or deleted database, removes expired entries, and enforces the size limit. Returns
+    /// the bytes in use.
     pub fn sweep(&mut self, now: u64) -> Result<u64> {
         self.recreate_if_unusable();
         self.readers.retain(|_, pin| pin.strong_count() > 0);
@@ -270,8 +280,8 @@ impl Database {
     }
 
     fn shrink_file(&self) -> Result<()> {
-        // Shrink the database file only if it exceeds `--cache-size`, as it does after that option was lowered. Otherwise SQLite
-        // simply reuses the pages of deleted entries.
+        // Shrink the database file only if it exceeds `--cache-size`, as it does after that option was
+        // lowered. Otherwise SQLite simply reuses the pages of deleted entries.
         if self.pages("PRAGMA page_count")? * PAGE_BYTES > self.bytes_max {
             // The pragma frees up to 8,192 pages (32 MiB), but only as its rows are read.
             self.connection
@@ -298,14 +308,15 @@ impl Database {
 
     fn recreate(&mut self) -> io::Result<()> {
         warn!(directory = %self.directory.display(), "the cache was removed or damaged, and starts empty");
-        // Closing a connection deletes the write-ahead log at its path, so close the old connection before opening the new
-        // database. An in-memory connection takes its place.
+        // Closing a connection deletes the write-ahead log at its path, so close the old connection before
+        // opening the new database. An in-memory connection takes its place.
         self.connection = Connection::open_in_memory().map_err(io::Error::other)?;
         self.readers.clear();
-        // Keep the database marked as damaged until it is replaced, so that the next sweep tries again if a step fails.
+        // Keep the database marked as damaged until it is replaced, so that the next sweep tries again if a
+        // step fails.
         self.is_damaged = true;
-        // `open` creates and locks the directory again, in case it was deleted. But it may connect to the damaged file, so close
-        // that connection too, delete the files, and connect once more.
+        // `open` creates and locks the directory again, in case it was deleted. But it may connect to the
+        // damaged file, so close that connection too, delete the files, and connect once more.
         self.lock.unlock()?;
         let mut fresh = Database::open(&self.directory, self.bytes_max)?;
         fresh.connection = Connection::open_in_memory().map_err(io::Error::other)?;
@@ -335,8 +346,8 @@ impl Database {
 
     fn remove(&self, entry: i64) -> Result<()> {
         self.connection.prepare_cached("DELETE FROM entries WHERE id = ?")?.execute([entry])?;
-        // Overwrite a tenant's data when deleting it (`secure_delete`). If the tenant is removed later, `erase_tenant` could no
-        // longer find that data in the file's free pages.
+        // Overwrite a tenant's data when deleting it (`secure_delete`). If the tenant is removed later,
+        // `erase_tenant` could no longer find that data in the file's free pages.
         let belongs_to_tenant =
             self.connection.prepare_cached("DELETE FROM tenants WHERE id = ?")?.execute([entry])? > 0;
         self.connection.pragma_update(None, "secure_delete", belongs_to_tenant)?;

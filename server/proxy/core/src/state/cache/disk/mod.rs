@@ -1,7 +1,8 @@
-//! The cached responses of this proxy, in an SQLite database in `--cache-dir`. The least recently used are dropped first.
+//! The cached responses of this proxy, in an SQLite database in `--cache-dir`. The least recently used are
+//! dropped first.
 //!
-//! The cluster decides whether a response is valid, so responses stay usable after a restart. Losing them only costs vendor
-//! calls, so a disk error is treated as a cache miss.
+//! The cluster decides whether a response is valid, so responses stay usable after a restart. Losing them
+//! only costs vendor calls, so a disk error is treated as a cache miss.
 
 mod database;
 #[cfg(test)]
@@ -28,8 +29,8 @@ pub struct Disk(Arc<Mutex<Database>>);
 /// A response to store. Times are seconds since 1970.
 pub struct Record {
     pub key: Hash,
-    /// The customer to whom the response belongs: its resource, such as `hubspot/4711`, and the version at which a customer with
-    /// that name was last removed.
+    /// The customer to whom the response belongs: its resource, such as `hubspot/4711`, and the version at
+    /// which a customer with that name was last removed.
     pub tenant: Option<(String, u64)>,
     /// A random number that identifies the cluster. Versions are comparable only within one epoch.
     pub epoch: u64,
@@ -80,12 +81,14 @@ impl Disk {
         self.with_database(move |database| database.store(&record)).await;
     }
 
-    /// Erases the responses that a tenant had before its removal. `removed_at` is the version of that removal, not a time.
+    /// Erases the responses that a tenant had before its removal. `removed_at` is the version of that
+    /// removal, not a time.
     pub async fn erase_tenant(&self, instance: String, removed_at: u64) {
         self.with_database(move |database| database.erase_tenant(&instance, removed_at)).await;
     }
 
-    /// Removes expired responses, and starts a new database if this one is gone or damaged. Returns the bytes in use.
+    /// Removes expired responses, and starts a new database if this one is gone or damaged. Returns the bytes
+    /// in use.
     pub async fn sweep(&self) -> Option<u64> {
         self.with_database(|database| database.sweep(clock::unix_seconds())).await
     }

@@ -50,7 +50,8 @@ async fn the_least_recently_used_responses_are_evicted_first_even_after_a_restar
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("notes.txt"), "mine").unwrap();
 
-    // Fill a cache that has room for three responses. Reading response 1 leaves response 2 as the least recently used.
+    // Fill a cache that has room for three responses. Reading response 1 leaves response 2 as the least
+    // recently used.
     let disk = Disk::open(directory.path(), ROOM_FOR_THREE).unwrap();
     assert!(Disk::open(directory.path(), ROOM_FOR_THREE).is_err(), "the directory was opened twice");
     for number in 1..=3 {
@@ -108,7 +109,8 @@ async fn a_read_in_progress_never_returns_the_body_of_a_newer_cache_entry() {
     let disk = Disk::open(&directory.path().join("cache"), 500_000).unwrap();
     disk.write(response_with_size(1, 200_000)).await;
 
-    // Start two reads. The first still gets the original body after the entry is replaced and the cache overflows.
+    // Start two reads. The first still gets the original body after the entry is replaced and the cache
+    // overflows.
     let first_read = disk.read(lookup(1)).await.unwrap();
     let second_read = disk.read(lookup(1)).await.unwrap();
     disk.write(Record { body: vec![9; 200_000].into(), ..response_with_size(1, 0) }).await;
@@ -116,7 +118,8 @@ async fn a_read_in_progress_never_returns_the_body_of_a_newer_cache_entry() {
     disk.sweep().await.unwrap();
     assert_eq!(read_body(first_read).await.unwrap(), vec![1; 200_000]);
 
-    // Recreate the database, so that response 3 reuses the entry's id. The second read must fail instead of getting that body.
+    // Recreate the database, so that response 3 reuses the entry's id. The second read must fail instead of
+    // getting that body.
     fs::remove_dir_all(directory.path().join("cache")).unwrap();
     disk.sweep().await.unwrap();
     disk.write(response_with_size(3, 200_000)).await;
