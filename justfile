@@ -32,6 +32,7 @@ proto:
 fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
     cargo fmt --all
+    python3 tools/comments/wrap.py
 
 # Runs a fleet that calls a vendor like HubSpot with backoff alone, then through three nodes
 demo *ARGS:

@@ -35,6 +35,7 @@ client_python() {
 install_tools() { .ci/install-tools ${TOLLGATE_TEST_ALL:+--all}; }
 
 formatting() {
+  "${PYTHON:-python3}" tools/comments/wrap.py --check
   has rustfmt --version || return $skipped
   cargo fmt --all --check
   rustfmt --edition 2024 --check tests/packages/rust-client/main.rs
@@ -179,11 +180,11 @@ lint_python() {
 
   local ruff=$python_tools/ruff strict=("$python_tools/mypy" --strict --python-version 3.11 --cache-dir target/mypy-tools)
   "$ruff" format --quiet --no-cache --check tools/bench/deferred tools/bench/fleet
-  "$ruff" check --quiet --no-cache tools/reference tools/bench/deferred tools/bench/fleet
+  "$ruff" check --quiet --no-cache tools/comments tools/reference tools/bench/deferred tools/bench/fleet
   "$ruff" check --quiet --no-cache --config client/python/pyproject.toml docs/examples/*.py server/commands/forwarder/src
   MYPYPATH=tools/reference "${strict[@]}" tools/reference
   MYPYPATH=tools/bench/field:tests "${strict[@]}" tools/bench/deferred
-  "${strict[@]}" docs/examples/*.py server/commands/forwarder/src/*.py
+  "${strict[@]}" tools/comments/*.py docs/examples/*.py server/commands/forwarder/src/*.py
 }
 
 # Checks the format of a Go module, and vets it: lint_go DIRECTORY

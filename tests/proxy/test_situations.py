@@ -263,7 +263,9 @@ SITUATIONS = [
     Situation("own retries", worker_retries_by_itself, f"^{ROOM}", "fail"),
     Situation("busy rate", busy_rate, "^Calls run at full speed, and `rate` is used up", "Nothing|fail"),
     Situation("busy slots", all_slots_work, "^Calls run at full speed, and all 1 slot", "Nothing|fail"),
-    Situation("unlucky consumer", beside_a_busy_sync("billing", 500, 200, 500, 200, 200), r"`billing` .* \(2 of 5\)", "credential"),
+    Situation(
+        "unlucky consumer", beside_a_busy_sync("billing", 500, 200, 500, 200, 200), r"`billing` .* \(2 of 5\)", "credential"
+    ),
     Situation(
         "one consumer has an old key",
         beside_a_busy_sync("billing", *[401] * 5),
