@@ -80,12 +80,22 @@ impl ResourceHealth<'_> {
         if reason == Reason::LimitReached && self.has_limit_recovered() {
             return false;
         }
+        // The proxy counts each try of an SDK as a call, whereas the tally knows which tries were repaired.
+        if reason == Reason::VendorErrors && !self.fails_without_recovery() {
+            return false;
+        }
         match reason.impact() {
             Some(Impact::CallsFail) => true,
             Some(Impact::LongWaits) => !self.are_waits_explained(),
             // The other impacts have their own kinds of alert, and a reason without an impact has no alert.
             _ => false,
         }
+    }
+
+    /// Whether the last calls have failed, and not only a try whose retry is yet to come.
+    fn fails_without_recovery(&self) -> bool {
+        let calls = &self.calls.total;
+        calls.awaits_success() && (calls.half_minute.failed > 1 || calls.half_minute.calls <= 1)
     }
 
     fn has_limit_recovered(&self) -> bool {

@@ -297,6 +297,16 @@ fn many_failures_are_critical_and_a_consumer_that_fails_alone_is_a_warning() {
 }
 
 #[test]
+fn a_proxys_count_of_vendor_errors_raises_no_alert_if_the_tries_were_repaired() {
+    let proxy = proxy_report("a", ProxyUpstream { problem: "VENDOR_ERRORS".into(), ..Default::default() });
+    for (failed, calls, expected) in [(0, 20, ""), (1, 1, "calls_fail")] {
+        let calls = recent_calls(&[("", "", failed, calls)]);
+        let health = ResourceHealth { calls, proxies: vec![&proxy], ..Default::default() };
+        assert_eq!(open_kinds(&resource_alerts("crm", &health, &Traffic::default())).concat(), expected);
+    }
+}
+
+#[test]
 fn light_traffic_is_judged_by_its_latest_calls() {
     for (failed, calls, expected) in [(13, 41, "calls_fail"), (4, 41, ""), (3, 3, "calls_fail")] {
         let mut recent = recent_calls(&[("", "", failed, calls)]);
