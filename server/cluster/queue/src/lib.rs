@@ -20,6 +20,7 @@
 //! * [`WaitLine::Retry`]: an earlier attempt of the same call, which still holds a slot. A retry also waits
 //!   here while its endpoint is paused, so that it does not block the new calls that test whether the vendor
 //!   is back.
+//!
 //! A request that names no key waits in the line for any key. The exception is a request that the vendor
 //! refuses on one of the keys: it waits with the refused calls, so that it does not block other requests from
 //! that key.
