@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, contextmanager
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -226,7 +227,11 @@ def test_calls_that_wait_while_the_machine_sleeps_are_served_afterwards(rig, mac
         machine.command("acquire", "crm", "--lease=5m")
         waiting = [rig.later(machine.status, f"/crm/{number}", "600") for number in range(5)]
         assert eventually(lambda: machine.command("resource", "usage", "crm")["waiting"] == 5)
+        # The pause outlasts the longest poll, so that each call asks again after the sleep.
+        machine.command("resource", "pause", "crm")
         laptop.sleep(hours=10)
+        time.sleep(11)
+        machine.command("resource", "resume", "crm")
         assert [call.result() for call in waiting] == [200] * 5
 
 

@@ -45,6 +45,11 @@ impl SleepAwareInstant {
         self.tokio_clock.elapsed().max(on_boot_clock).saturating_sub(self.later_by)
     }
 
+    /// The elapsed time without suspends. A wait counts only this time, so that a suspend does not end it.
+    pub(crate) fn elapsed_awake(self) -> Duration {
+        self.instant().elapsed()
+    }
+
     /// This instant plus the duration `by`, but no later than the current time.
     pub(crate) fn later(self, by: Duration) -> SleepAwareInstant {
         SleepAwareInstant { later_by: self.later_by + by.min(self.elapsed()), ..self }
@@ -52,7 +57,7 @@ impl SleepAwareInstant {
 
     /// This instant, moved forward by the time for which the machine has been suspended since.
     pub(crate) fn without_sleep(self) -> SleepAwareInstant {
-        SleepAwareInstant::ago(self.instant().elapsed())
+        SleepAwareInstant::ago(self.elapsed_awake())
     }
 
     /// Converts to a tokio instant, for use with timers.

@@ -42,8 +42,8 @@ impl PermitTransport for UnaryCall {
                 // Tell the cluster how long the request has waited so far, so that it keeps its position in
                 // the queue.
                 waited_for = match waits_since {
-                    Some(since) => since.elapsed(),
-                    None if attempt.is_delayed => attempt.requested_at.elapsed(),
+                    Some(since) => since.elapsed_awake(),
+                    None if attempt.is_delayed => attempt.requested_at.elapsed_awake(),
                     None => Duration::ZERO,
                 };
                 attempt.acquire(prepare_try(request.clone(), tries, waited_for))

@@ -76,7 +76,7 @@ async fn send_batch(client: Client, acquires: Vec<Acquire>) -> Result<Vec<Result
         attempt::call(client.nodes(), RetryBudget::for_acquire(longest_wait, client.deadline()), |attempt| {
             in_flight.record_try(attempt.number);
             if attempt.is_delayed {
-                waited_for = attempt.requested_at.elapsed();
+                waited_for = attempt.requested_at.elapsed_awake();
             }
             let requests = acquires.iter().map(|acquire| acquire.request.clone());
             let requests = requests.map(|request| prepare_try(request, attempt.number, waited_for)).collect();

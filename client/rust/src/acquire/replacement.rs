@@ -38,7 +38,7 @@ impl ExpiredPermits {
     /// Whether the client requests a replacement if one more permit expires.
     pub(super) fn may_replace_another(&self, acquire: &Acquire, began: SleepAwareInstant) -> bool {
         self.late + 1 < LATE_PERMITS_BEFORE_GIVING_UP
-            || acquire.wait.is_some_and(|wait| wait > began.elapsed())
+            || acquire.wait.is_some_and(|wait| wait > began.elapsed_awake())
     }
 
     /// Counts an expired permit, and waits until its replacement may be requested.

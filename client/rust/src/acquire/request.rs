@@ -296,7 +296,7 @@ impl Acquire {
     pub(crate) fn wait_left(&self) -> Duration {
         let Some(wait) = self.wait else { return Duration::ZERO };
         match self.waits_since {
-            Some(since) => wait.saturating_sub(since.elapsed()),
+            Some(since) => wait.saturating_sub(since.elapsed_awake()),
             None => wait,
         }
     }

@@ -45,7 +45,7 @@ pub(super) async fn decide_with_requeues(
         }
         sleep(delay).await;
         *requeue_count += 1;
-        let left = acquire.wait.unwrap_or_default().saturating_sub(began.elapsed());
+        let left = acquire.wait.unwrap_or_default().saturating_sub(began.elapsed_awake());
         acquire.requeue(left);
     }
 }
@@ -69,5 +69,5 @@ fn delay_before_requeue(
         return None;
     }
     let delay = retry_delay(error, requeue_count);
-    if began.elapsed() + delay < wait { Some(delay) } else { None }
+    if began.elapsed_awake() + delay < wait { Some(delay) } else { None }
 }

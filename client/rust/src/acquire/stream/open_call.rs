@@ -67,7 +67,7 @@ impl OpenStreamCall {
         let timeout = left.saturating_sub(SERVER_TIMEOUT_MARGIN).max(left / 2).max(Duration::from_nanos(1));
         let continues_earlier_wait = self.tries > 1 || self.acquire.waits_since.is_some();
         if continues_earlier_wait {
-            self.waited_for = self.requested_at.elapsed();
+            self.waited_for = self.requested_at.elapsed_awake();
         }
         let request = prepare_try(self.acquire.request.clone(), self.tries, self.waited_for);
         let call = Some(stream_call::Call::Acquire(request));
