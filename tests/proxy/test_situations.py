@@ -159,6 +159,7 @@ def backfill_fills_an_hourly_limit(rig: Rig) -> None:
     calls.start(window("hourly", 1, "1h"))
     for _ in range(3):
         calls.defer(tollgate_consumer="nightly")
+    assert rig.has_calls(1)
 
 
 def busy_rate(rig: Rig) -> None:
