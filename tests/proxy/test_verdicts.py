@@ -35,6 +35,8 @@ def test_direct_and_deferred_calls_are_retried_as_the_case_table_specifies(with_
             call.close_connection = True
 
     calls.vendor.script = script
+    # Earn a retry budget. On a quick machine, twenty failures fall into one of its intervals, and would use it up.
+    calls.rig.cluster.command("acquire", calls.rig.resource, "--cost=200")
     wrong = []
     for number, case in enumerate(cases):
         method, path = case["request"].split()
