@@ -17,7 +17,7 @@ use tonic::{
     transport::{Channel, channel::ResponseFuture},
 };
 
-use crate::transport::{route::Route, traffic_class::TrafficClass, try_error::STREAM_NEEDS_HTTP2};
+use crate::transport::{route::Route, traffic_class::TrafficClass, try_error::Http1Error};
 
 /// The transport that one try uses to reach a node.
 pub(crate) enum Link {
@@ -81,7 +81,7 @@ async fn over_http1(
 ) -> Result<Response<Body>, StdError> {
     let streaming_methods = ["/StreamPermits", "/ExportBackup"];
     if streaming_methods.iter().any(|method| request.uri().path().ends_with(method)) {
-        return Err(ConnectError(STREAM_NEEDS_HTTP2.into()).into());
+        return Err(ConnectError(Http1Error::StreamNeedsHttp2.into()).into());
     }
     route.call_over_http1(traffic_class, request).await
 }

@@ -3,6 +3,7 @@
 
 use std::{collections::HashMap, error, iter, time::Duration};
 
+use http::StatusCode;
 use tollgate_proto::v1;
 use tonic::{Code, ConnectError, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
@@ -246,7 +247,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn error::Error + 'static)
 
 /// Substrings of TLS and HTTP/2 errors that indicate a misconfiguration, each with its fix. These errors can
 /// be recognised only by their text.
-const MISCONFIGURATIONS: [(&str, Misconfiguration); 9] = [
+const MISCONFIGURATIONS: [(&str, Misconfiguration); 6] = [
     ("INADEQUATE_SECURITY", fix(NODES_VARIABLE, "the node speaks TLS: let its address begin with https://")),
     (
         "InvalidContentType",
@@ -259,22 +260,34 @@ const MISCONFIGURATIONS: [(&str, Misconfiguration); 9] = [
     ),
     ("frame with invalid size", WRONG_PORT),
     ("invalid compression flag", WRONG_PORT),
-    (
-        // The end of `NOT_A_NODE`, followed by the status Proxy Authentication Required.
-        "as a node does (407",
-        fix("HTTP_PROXY", "give the proxy's name and password, as in http://name:password@host:port"),
-    ),
-    (NOT_A_NODE, WRONG_PORT),
-    (
-        STREAM_NEEDS_HTTP2,
-        fix(NODES_VARIABLE, "give addresses that HTTP/2 reaches, or await the requests without a stream"),
-    ),
 ];
 
-/// The error text for a request that a network proxy or another service rejected, so that it reached no node.
-pub(super) const NOT_A_NODE: &str = "it does not answer as a node does";
+/// Why a request that the client sent over HTTP/1.1, or would have to, cannot reach a node.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Http1Error {
+    /// A network proxy or another service rejected the request with this status.
+    #[error("{NOT_A_NODE} ({0})")]
+    NotANode(StatusCode),
+    #[error("a stream needs HTTP/2, and only HTTP/1.1 reaches this node")]
+    StreamNeedsHttp2,
+}
 
-pub(super) const STREAM_NEEDS_HTTP2: &str = "a stream needs HTTP/2, and only HTTP/1.1 reaches this node";
+impl Http1Error {
+    fn misconfiguration(&self) -> Misconfiguration {
+        match self {
+            Http1Error::NotANode(StatusCode::PROXY_AUTHENTICATION_REQUIRED) => {
+                fix("HTTP_PROXY", "give the proxy's name and password, as in http://name:password@host:port")
+            }
+            Http1Error::NotANode(_) => WRONG_PORT,
+            Http1Error::StreamNeedsHttp2 => fix(
+                NODES_VARIABLE,
+                "give addresses that HTTP/2 reaches, or await the requests without a stream",
+            ),
+        }
+    }
+}
+
+const NOT_A_NODE: &str = "it does not answer as a node does";
 
 const WRONG_PORT: Misconfiguration =
     fix(NODES_VARIABLE, "give the nodes' ports for clients, 7600 by default");
@@ -285,6 +298,9 @@ const fn fix(variable: &'static str, hint: &'static str) -> Misconfiguration {
 
 /// The misconfiguration that caused this error, if any.
 fn find_misconfiguration(status: &Status) -> Option<Misconfiguration> {
+    if let Some(error) = causes(status).find_map(|cause| cause.downcast_ref::<Http1Error>()) {
+        return Some(error.misconfiguration());
+    }
     let causes = causes(status).map(|cause| format!("{cause} {cause:?}"));
     let texts: Vec<_> = causes.chain([status.message().to_owned()]).collect();
     for (pattern, misconfiguration) in MISCONFIGURATIONS {
@@ -293,4 +309,23 @@ fn find_misconfiguration(status: &Status) -> Option<Misconfiguration> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_cannot_reach_a_node_over_http1_names_the_setting_to_correct() {
+        for (error, variable, advice) in [
+            (Http1Error::NotANode(StatusCode::PROXY_AUTHENTICATION_REQUIRED), "HTTP_PROXY", "password"),
+            (Http1Error::NotANode(StatusCode::NOT_FOUND), NODES_VARIABLE, "7600"),
+            (Http1Error::StreamNeedsHttp2, NODES_VARIABLE, "without a stream"),
+        ] {
+            let status = Status::from_error(ConnectError(error.into()).into());
+            let found = TryError::of_node("node:1", status).misconfiguration.unwrap();
+            assert_eq!(found.variable, variable);
+            assert!(found.hint.contains(advice), "{}", found.hint);
+        }
+    }
 }

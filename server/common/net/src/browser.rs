@@ -28,14 +28,26 @@ pub fn host<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
     headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns an error message if the request may come from a web page of another site, or `None` if the request
-/// is allowed. `is_own` says whether a host name is configured as a name of this node.
+/// Why a request may come from a web page of another site.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The request has this host name, which is not allowed.
+    UnknownHost(String),
+    /// The request's `Origin` is another site.
+    CrossSite,
+}
+
+/// The error message for [`Refusal::CrossSite`].
+pub const CROSS_SITE: &str = "web pages of other sites cannot use this port";
+
+/// Returns `None` if the request is allowed. `is_own` says whether a host name is configured as a name of
+/// this server.
 pub fn refusal(
     method: &Method,
     host: &str,
     headers: &HeaderMap,
     is_own: impl Fn(&str) -> bool,
-) -> Option<String> {
+) -> Option<Refusal> {
     let origin = headers.get(header::ORIGIN);
     let may_be_from_browser = origin.is_some() || [Method::GET, Method::HEAD].contains(method);
     if !may_be_from_browser {
@@ -45,16 +57,13 @@ pub fn refusal(
     // Block DNS rebinding.
     let name = without_port(host);
     if !is_private(name) && !is_own(name) {
-        return Some(format!(
-            "`{name}` is not an allowed host name of this node: to allow it, add it to `listen.allowed_hosts` \
-             (--allowed-host) of each node"
-        ));
+        return Some(Refusal::UnknownHost(name.to_owned()));
     }
 
     // Block cross-site requests. If there is no `Origin`, `?` returns `None`, which allows the request.
     match origin?.to_str().ok().and_then(|origin| origin.split_once("://")) {
         Some((_scheme, page_host)) if page_host.eq_ignore_ascii_case(host) => None,
-        _ => Some("web pages of other sites cannot use this port".to_owned()),
+        _ => Some(Refusal::CrossSite),
     }
 }
 

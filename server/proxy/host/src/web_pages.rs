@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, Request, header::USER_AGENT};
 
-use tollgate_net::browser::{self, host, without_port};
+use tollgate_net::browser::{self, CROSS_SITE, Refusal, host, without_port};
 
 /// Returns an error message if the request may come from a web page of another site. `is_allowed` accepts the
 /// allowed host names.
@@ -16,7 +16,7 @@ pub fn refusal<B>(request: &Request<B>, is_allowed: impl Fn(&str) -> bool) -> Op
     // such as one on another port of this host.
     match headers.get("sec-fetch-site") {
         Some(site) if site == "cross-site" || site == "same-site" => {
-            return Some("web pages of other sites cannot use this port".to_owned());
+            return Some(CROSS_SITE.to_owned());
         }
         None if is_browser(headers) && !gets_sec_fetch_site_without_tls(without_port(host)) => {
             return Some(format!(
@@ -27,12 +27,11 @@ pub fn refusal<B>(request: &Request<B>, is_allowed: impl Fn(&str) -> bool) -> Op
     }
 
     // Check the `Host` and `Origin` headers, as a cluster node does. If they pass, `?` allows the request.
-    let problem = browser::refusal(request.method(), host, headers, is_allowed)?;
-    // The shared check words its error for a cluster node, as in "`x` is not an allowed host name of this
-    // node: …". Replace the ending with advice for the proxy.
-    Some(match problem.split_once(" of this node") {
-        Some((name_is_not_allowed, _)) => format!("{name_is_not_allowed}: add it with --allowed-host"),
-        None => problem,
+    Some(match browser::refusal(request.method(), host, headers, is_allowed)? {
+        Refusal::UnknownHost(name) => {
+            format!("`{name}` is not an allowed host name: add it with --allowed-host")
+        }
+        Refusal::CrossSite => CROSS_SITE.to_owned(),
     })
 }
 

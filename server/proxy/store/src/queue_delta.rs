@@ -5,6 +5,7 @@
 use crate::{
     Counts, Millis, QueueId, Result, State,
     call_row::CallRow,
+    queues::NEVER_DUE,
     sql::{Database, Value, values},
 };
 
@@ -14,9 +15,6 @@ const IDLE_AFTER: Millis = 60_000;
 
 /// The pace of a queue is measured over one to two of these periods.
 const PACE_PERIOD: Millis = 60_000;
-
-/// A due time that is never earlier than the queue's, and so leaves it unchanged.
-const NEVER_DUE: Millis = Millis::MAX;
 
 /// The changes to one queue that are not written yet.
 #[derive(Default)]

@@ -32,7 +32,7 @@ const PACE_KNOWN_AFTER: Millis = 3_000;
 const DUE_SCAN_MAX: i64 = 1_000;
 
 /// The `due_at` of a queue without waiting calls.
-const NEVER_DUE: Millis = i64::MAX;
+pub(crate) const NEVER_DUE: Millis = Millis::MAX;
 
 macro_rules! select_queues {
     ($rest:literal) => {

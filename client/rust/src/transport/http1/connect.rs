@@ -14,7 +14,7 @@ use prost::Message;
 use serde_json::Value;
 use tonic::{Code, ConnectError, Status, body::Body, codegen::StdError, metadata::MetadataMap};
 
-use crate::transport::try_error::NOT_A_NODE;
+use crate::transport::try_error::Http1Error;
 
 /// The size of gRPC's message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
@@ -120,7 +120,7 @@ fn intermediary_error(status: StatusCode) -> StdError {
     match status {
         StatusCode::PAYLOAD_TOO_LARGE => Status::invalid_argument(problem).into(),
         _ if is_transient(status) => Status::unavailable(problem).into(),
-        _ => ConnectError(format!("{NOT_A_NODE} ({status})").into()).into(),
+        _ => ConnectError(Http1Error::NotANode(status).into()).into(),
     }
 }
 

@@ -128,7 +128,9 @@ impl Tally {
         for name in template.into_iter().chain([&change.resource]) {
             self.count(name, change, result, now);
         }
-        if let (Some(permit), Some(error)) = (change.permit, result.and_then(|result| result.error)) {
+        if let Some(permit) = change.permit
+            && let Some(CallEnd { error: Some(error), .. }) = result
+        {
             let failed = FailedTry {
                 resource: change.resource.clone(),
                 template: template.cloned(),
