@@ -146,7 +146,10 @@ impl Attempts {
     /// Returns the position of the event's attempt, and adds the attempt if it is new.
     pub fn find_or_add(&mut self, event: &CallEvent) -> usize {
         let order = (event.granted_at, event.permit);
-        let position = self.0.partition_point(|attempt| (attempt.granted_at, attempt.permit) <= order);
+        let is_not_later = |attempt: &Attempt| (attempt.granted_at, attempt.permit) <= order;
+        // A grant is the newest attempt, and needs no search.
+        let is_newest = self.0.back().is_none_or(is_not_later);
+        let position = if is_newest { self.0.len() } else { self.0.partition_point(is_not_later) };
         // An attempt that is already recorded sorts equal to the event, so it lies just before `position`.
         let is_known = event.permit.is_some() && position > 0 && self.0[position - 1].permit == event.permit;
         if is_known {

@@ -2,10 +2,9 @@
 //! with one count (or *point*) each. Three ring buffers cover the last hour, day and week, with steps of
 //! different lengths.
 
-use std::sync::Arc;
-
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use tollgate_limiter::{ClusterTime, Nanos};
+use triomphe::Arc;
 
 use super::busiest::Stats;
 

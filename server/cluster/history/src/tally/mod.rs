@@ -7,16 +7,14 @@
 
 mod recent_steps;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use tollgate_limiter::{
     CallChange, CallCounts, CallEnd, CallError, CallGroup, CallId, ClusterTime, Label, PermitId, RecentCalls,
     ResourceName,
 };
+use triomphe::Arc;
 
 use self::recent_steps::{RecentSteps, step_at};
 

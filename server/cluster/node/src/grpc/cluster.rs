@@ -122,7 +122,7 @@ impl Cluster {
                     "member added or moved"
                 );
                 let leader = self.node.status.borrow().leader;
-                let member = cluster::member(view, leader, &self.node);
+                let member = cluster::member(*view, leader, &self.node);
                 Ok(v1::AddMemberResponse { member: Some(member) })
             }
             other => Err(Failure::mismatch(&other)),

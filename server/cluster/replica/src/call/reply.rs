@@ -126,7 +126,7 @@ impl Reply {
 pub enum MemberChange {
     /// The member was added as a learner.
     #[n(0)]
-    Added(#[n(0)] MemberView),
+    Added(#[n(0)] Box<MemberView>),
     /// The member was removed.
     #[n(1)]
     Removed,

@@ -37,7 +37,8 @@ impl ReleaseCache {
     /// Returns the holder of each permit that `entry` releases, with the position of the command. Call this
     /// before applying the log entry, which removes the permits.
     pub(super) fn holders(entry: &Entry, limiter: &Limiter) -> Vec<(usize, Holder)> {
-        let mut holders = Vec::new();
+        let releases = entry.commands.iter().filter(|command| matches!(command, Command::Release(_)));
+        let mut holders = Vec::with_capacity(releases.count());
         for (position, command) in entry.commands.iter().enumerate() {
             if let Command::Release(release) = command
                 && let Some(holder) = limiter.holder(release.permit)

@@ -18,12 +18,7 @@ use super::{
     request::{CallLabels, Demand},
 };
 use crate::{
-    apply::{
-        Limiter,
-        feedback::call_events,
-        monitoring::last_entry::{LastEntry, granted_call},
-        operations,
-    },
+    apply::{Limiter, feedback::call_events, monitoring::last_entry::LastEntry, operations},
     model::{
         Acquire, CircuitChange, ClusterTime, CommandError, CommandOutcome, CommandResult, Grant, LogVersion,
         PermitId, Scope, Stamp, TokenId, TokenQuota,
@@ -151,7 +146,7 @@ fn record_grant(
 
     let NewPermit { id, leased, lease_end, .. } = *new_permit;
     last_entry.record_quota_usage(acquire, &state.effective, &plan.demands, now.cluster);
-    last_entry.calls.push(granted_call(acquire, &state.effective, &plan.demands, now.cluster));
+    last_entry.record_granted_call(acquire, &state.effective, &plan.demands, now.cluster);
     let cost = operations::cost(&state.effective, acquire);
     let granted = GrantedCall { permit: id, cost, lease_end: leased.then_some(lease_end) };
     let circuit_changes =

@@ -46,6 +46,42 @@ impl LastEntry {
         self.changed_instances.clear();
     }
 
+    /// Counts a granted call. Consecutive grants for the same resource, consumer and endpoint share a change,
+    /// so that the statistics look up their names once for a whole batch.
+    pub fn record_granted_call(
+        &mut self,
+        acquire: &Acquire,
+        definition: &Resource,
+        demands: &[Demand],
+        now: ClusterTime,
+    ) {
+        let cost = granted_cost(definition, demands).cast_signed();
+        let endpoint = if acquire.endpoint.is_empty() { &acquire.operation } else { &acquire.endpoint };
+        // A retry keeps its own change, because it takes the place of an earlier try.
+        if acquire.call_id.is_none()
+            && let Some(last @ CallChange { calls: 1.., call_id: None, .. }) = self.calls.last_mut()
+            && last.granted_at == now
+            && (&last.resource, &last.consumer, &last.endpoint)
+                == (&acquire.resource, &acquire.consumer, endpoint)
+        {
+            last.calls += 1;
+            last.cost += cost;
+            return;
+        }
+        self.calls.push(CallChange {
+            resource: acquire.resource.clone(),
+            consumer: acquire.consumer.clone(),
+            endpoint: endpoint.clone(),
+            permit: None,
+            call_id: acquire.call_id,
+            granted_at: now,
+            calls: 1,
+            cost,
+            failure: None,
+            result: None,
+        });
+    }
+
     /// Notes the amounts that a grant takes from quotas. Each demand is the amount that the request needs
     /// from one limit.
     pub fn record_quota_usage(
@@ -111,31 +147,13 @@ impl PartialEq for LastEntry {
 
 impl Eq for LastEntry {}
 
-/// The change to the statistics of vendor calls when a permit is granted.
-pub(crate) fn granted_call(
-    acquire: &Acquire,
-    definition: &Resource,
-    demands: &[Demand],
-    now: ClusterTime,
-) -> CallChange {
-    // Read the call's cost from the first debited rate limit that has no dimension.
+/// The cost that a grant debits, read from its first rate limit without a dimension.
+fn granted_cost(definition: &Resource, demands: &[Demand]) -> u64 {
     let debits_plain_cost = |demand: &&Demand| {
         let limit = &definition.limits[demand.limit];
         demand.fits && limit.dimension.is_none() && limit.kind.concurrency().is_none()
     };
-    let cost = demands.iter().find(debits_plain_cost).map_or(DEFAULT_COST, |demand| demand.amount);
-    CallChange {
-        resource: acquire.resource.clone(),
-        consumer: acquire.consumer.clone(),
-        endpoint: if acquire.endpoint.is_empty() { &acquire.operation } else { &acquire.endpoint }.clone(),
-        permit: None,
-        call_id: acquire.call_id,
-        granted_at: now,
-        calls: 1,
-        cost: cost.cast_signed(),
-        failure: None,
-        result: None,
-    }
+    demands.iter().find(debits_plain_cost).map_or(DEFAULT_COST, |demand| demand.amount)
 }
 
 /// The change to the statistics of vendor calls when a permit is released. The permit's debits must already

@@ -20,9 +20,10 @@
 //! benchmark `acquire_remembered` does, takes 23 ns, against 196 ns with `imbl::OrdMap` and 84 ns with
 //! `BTreeMap`. Both take twice the memory. A clone takes 0.5 ms, against 43 ms for `BTreeMap`.
 
-use std::{collections::VecDeque, hint::black_box, sync::Arc};
+use std::{collections::VecDeque, hint::black_box};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
+use triomphe::Arc;
 
 /// The maximum number of entries in a chunk: small enough that a chunk is cheap to copy, large enough that a
 /// map has few chunks.

@@ -1,11 +1,9 @@
 //! A copy-on-write value: copies of the state share it until one of them changes it.
 
-use std::{
-    ops::{Deref, DerefMut},
-    sync::Arc,
-};
+use std::ops::{Deref, DerefMut};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
+use triomphe::Arc;
 
 /// A copy-on-write `Arc` that is encoded like a plain `T`.
 #[derive(Debug, PartialEq, Eq)]

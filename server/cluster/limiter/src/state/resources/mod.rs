@@ -14,11 +14,12 @@ pub(super) mod prefetch;
 pub(super) mod redefine;
 pub(super) mod resource;
 
-use std::{hash::BuildHasher, hint::black_box, sync::Arc};
+use std::{hash::BuildHasher, hint::black_box};
 
 use foldhash::quality::FixedState;
 use minicbor::{Decode, Decoder, Encode, Encoder};
 use smallvec::SmallVec;
+use triomphe::Arc;
 
 use super::{CowMap, READ_AHEAD, ResourceState, Shared, collections::linear_hashing::bucket_of};
 use crate::model::ResourceName;

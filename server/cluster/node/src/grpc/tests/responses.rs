@@ -239,7 +239,7 @@ async fn a_moved_leader_is_reported_as_the_leader() {
             disk_is_low: false,
             clock_offset_ns: None,
         };
-        Some(Ok(Reply::Changed(Ok(MemberChange::Added(view)))))
+        Some(Ok(Reply::Changed(Ok(MemberChange::Added(Box::new(view))))))
     })
     .await;
     let request = v1::AddMemberRequest {

@@ -29,7 +29,7 @@ impl<C> Leader<C> {
         let members = node.machine.members();
         let earlier_id = members.admitted(&newcomer).map(|member| member.id);
         if let Some(view) = earlier_id.and_then(|id| node.member_view(id, self.role(node))) {
-            return node.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Added(view)))));
+            return node.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Added(Box::new(view))))));
         }
         if let Some(other) = members.by_id.values().find(|other| uses_address_of(node, other, &newcomer)) {
             let refusal = MemberRefusal::Exists(other.id);

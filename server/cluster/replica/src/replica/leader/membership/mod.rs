@@ -167,7 +167,9 @@ impl<C> Leader<C> {
         }
         let Some(caller) = done.caller else { return };
         let changed = match done.change {
-            Change::Add(Member { id, .. }) => node.member_view(id, self.role(node)).map(MemberChange::Added),
+            Change::Add(Member { id, .. }) => {
+                node.member_view(id, self.role(node)).map(Box::new).map(MemberChange::Added)
+            }
             Change::Remove(_) => Some(MemberChange::Removed),
             // The leader starts these by itself, so they have no caller.
             Change::Promote(_) | Change::Replace { .. } => None,
