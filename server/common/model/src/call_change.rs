@@ -22,8 +22,8 @@ pub struct CallChange {
     pub call_id: Option<CallId>,
     /// When the call was permitted.
     pub granted_at: ClusterTime,
-    /// The change in the number of calls: 1 for a permitted call, -1 for a call that was never sent,
-    /// otherwise 0.
+    /// The change in the number of calls: 1 for a permitted call, or more for several in a row; -1 for a call
+    /// that was never sent; otherwise 0.
     pub calls: i64,
     /// The change in the call's recorded cost.
     pub cost: i64,
