@@ -104,6 +104,7 @@ pub async fn handle(
         (&Method::POST, ["results"]) => api.results(read_json(body).await?).await.map(ok),
         (&Method::POST, ["withdraw"]) => api.withdraw(read_json(body).await?).await.map(ok),
         (&Method::POST, [name]) if Command::named(name).is_some() => {
+            query::check_body_has_no_filter(parts.uri.query().unwrap_or(""), &read_body(body).await?)?;
             bulk::run(&api, name, query()?).await.map(ok)
         }
         (&Method::GET, [id]) if Command::named(id).is_none() => api.result(api.find(id).await?).await,
@@ -291,15 +292,19 @@ fn error_result(record: &Record, outcome: &Outcome) -> Response<Body> {
 }
 
 async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
-    let body = match timeout(READ_WITHIN, read_all(body)).await {
-        Ok(Ok(body)) => body,
+    let body = read_body(body).await?;
+    serde_json::from_slice(&body).map_err(|error| Refusal::invalid(format!("the body is not valid: {error}")))
+}
+
+async fn read_body(body: Body) -> Result<Bytes, Refusal> {
+    match timeout(READ_WITHIN, read_all(body)).await {
+        Ok(Ok(body)) => Ok(body),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             let message = format!("the body must have at most {} MiB", BODY_BYTES_MAX >> 20);
-            return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::TooLarge, message));
+            Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::TooLarge, message))
         }
-        Ok(Err(_)) | Err(_) => return Err(body_aborted()),
-    };
-    serde_json::from_slice(&body).map_err(|error| Refusal::invalid(format!("the body is not valid: {error}")))
+        Ok(Err(_)) | Err(_) => Err(body_aborted()),
+    }
 }
 
 /// Reads a body of up to `BODY_BYTES_MAX`. The future is boxed, because the compiler cannot otherwise prove

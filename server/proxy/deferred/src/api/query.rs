@@ -1,8 +1,9 @@
 //! Parses the filters in the query of a request to `/_calls`. An unknown parameter is an error, because a
 //! misspelt filter would otherwise select all calls.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use serde::de::IgnoredAny;
 use tollgate_definitions::duration;
 use tollgate_proxy::Refusal;
 use tollgate_store::{CallId, Filter, Millis, QueueLabels, Selector, State, millis};
@@ -105,6 +106,22 @@ impl Query {
             return Ok(());
         }
         Err(Refusal::invalid("state and since do not apply here; use resource, consumer or team"))
+    }
+}
+
+/// Fails if a body, as JSON or as a form, has a filter that the query lacks. Ignoring that filter would
+/// change more calls than the sender has selected.
+pub fn check_body_has_no_filter(query: &str, body: &[u8]) -> Result<(), Refusal> {
+    let is_in_form = |form: &[u8], name: &str| form_urlencoded::parse(form).any(|(key, _)| key == name);
+    let json = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body);
+    let is_in_body =
+        |name: &str| json.as_ref().map_or_else(|_| is_in_form(body, name), |json| json.contains_key(name));
+    let filters = ["resource", "consumer", "team", "state", "since", "ids"];
+    match filters.into_iter().find(|name| is_in_body(name) && !is_in_form(query.as_bytes(), name)) {
+        Some(name) => Err(Refusal::invalid(format!(
+            "{name}: this route reads no body; select calls in the query, as in ?consumer=NAME"
+        ))),
+        None => Ok(()),
     }
 }
 
