@@ -5,7 +5,6 @@
 use crate::{
     Counts, Millis, QueueId, Result, State,
     call_row::CallRow,
-    queues::NEVER_DUE,
     sql::{Database, Value, values},
 };
 
@@ -15,6 +14,9 @@ const IDLE_AFTER: Millis = 60_000;
 
 /// The pace of a queue is measured over one to two of these periods.
 const PACE_PERIOD: Millis = 60_000;
+
+/// The `due_at` of a queue without waiting calls. It is later than every other due time.
+pub(crate) const NEVER_DUE: Millis = Millis::MAX;
 
 /// The changes to one queue that are not written yet.
 #[derive(Default)]

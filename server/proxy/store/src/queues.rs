@@ -22,6 +22,7 @@ use crate::{
     change::Change,
     cipher::Part,
     damage, millis,
+    queue_delta::NEVER_DUE,
     sql::{Database, Row, non_zero, values},
 };
 
@@ -30,9 +31,6 @@ const PACE_KNOWN_AFTER: Millis = 3_000;
 
 /// How many waiting calls are read to find out when a released queue is due.
 const DUE_SCAN_MAX: i64 = 1_000;
-
-/// The `due_at` of a queue without waiting calls.
-pub(crate) const NEVER_DUE: Millis = Millis::MAX;
 
 macro_rules! select_queues {
     ($rest:literal) => {
