@@ -99,7 +99,7 @@ class Site:
         if path in MONITORING:
             return self.proxy.watch(path, **headers)
         call_id = self.call_ids.get(caller, self.call_ids.get("worker", ""))
-        body = {"ids": [call_id]}
+        body = {"ids": [call_id]} if path in ("/_calls/results", "/_calls/withdraw") else {}
         if path == "/_calls":
             body = {"calls": [{"method": "POST", "path": f"/{self.tenant}/listed", "body": "{}"}], "headers": WAIT}
         elif path.startswith("/_tenants"):
