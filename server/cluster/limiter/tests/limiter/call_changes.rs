@@ -1,4 +1,4 @@
-//! What the statistics learn about the grants of one log entry.
+//! Tests which grants of a log entry share one change of the statistics.
 
 use tollgate_limiter::*;
 
