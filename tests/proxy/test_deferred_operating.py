@@ -57,13 +57,15 @@ def test_mistakes_change_nothing_and_have_their_exit_codes(with_sqlite):
         assert text in failed.stderr, arguments
     for query in "", "?consumr=x", "?consumer=":
         assert proxy.call(f"/_calls/cancel{query}", "POST").status == 400
+    misplaced = {"consumer=x": "consumer", '{"team": "x"}': "team", '\ufeff{"team": "x"}': "team", '{"ids": []}': "ids"}
     for route in "cancel?all=true", "pause":
-        for name, body in ("consumer", b"consumer=x"), ("consumer", b'{"consumer": "x"}'), ("ids", b'{"ids": []}'):
-            refused = proxy.call(f"/_calls/{route}", "POST", body)
+        for body, name in misplaced.items():
+            refused = proxy.call(f"/_calls/{route}", "POST", body.encode())
             assert refused.status == 400
             assert f"{name}: this route reads no body" in refused.body.decode()
-    # Other bodies change nothing about the selection, so they stay allowed.
-    assert proxy.call("/_calls/cancel?consumer=x", "POST", b'{"consumer": "x", "note": "a&team=b"}').status == 200
+    # Tools send payloads of their own, which select nothing.
+    assert proxy.call("/_calls/cancel?consumer=x", "POST", b'{"consumer": "x", "team": null}').status == 200
+    assert proxy.call("/_calls/resume", "POST", b'{"state": "ok", "message": "a&team=b"}').status == 200
     assert proxy.call("/_calls/cancel?all=true").status == 405
     assert calls.state(waiting) == "waiting"
 

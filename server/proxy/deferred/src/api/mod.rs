@@ -104,8 +104,12 @@ pub async fn handle(
         (&Method::POST, ["results"]) => api.results(read_json(body).await?).await.map(ok),
         (&Method::POST, ["withdraw"]) => api.withdraw(read_json(body).await?).await.map(ok),
         (&Method::POST, [name]) if Command::named(name).is_some() => {
-            query::check_body_has_no_filter(parts.uri.query().unwrap_or(""), &read_body(body).await?)?;
-            bulk::run(&api, name, query()?).await.map(ok)
+            let query = query()?;
+            // A filter that was put into the body by mistake must not change all calls.
+            if !query.has_filter() {
+                query::check_body_has_no_filter(&read_body(body).await?)?;
+            }
+            bulk::run(&api, name, query).await.map(ok)
         }
         (&Method::GET, [id]) if Command::named(id).is_none() => api.result(api.find(id).await?).await,
         (&Method::GET, [id, "details"]) => {

@@ -89,11 +89,13 @@ impl Query {
         Arc::new(move |queue: &QueueLabels| queues.selects(queue) && viewer.may(right, queue))
     }
 
+    pub fn has_filter(&self) -> bool {
+        self.queues != Selector::default() || !self.states.is_empty() || self.since.is_some()
+    }
+
     /// Fails unless the query has a filter or `all=true`, so that a forgotten filter cannot change all calls.
     pub fn check_is_deliberate(&self) -> Result<(), Refusal> {
-        let has_filter =
-            self.queues != Selector::default() || !self.states.is_empty() || self.since.is_some();
-        if has_filter || self.selects_all {
+        if self.has_filter() || self.selects_all {
             return Ok(());
         }
         Err(Refusal::invalid("select calls by resource, consumer, team, state or since, or send all=true"))
@@ -109,17 +111,19 @@ impl Query {
     }
 }
 
-/// Fails if a body, as JSON or as a form, has a filter that the query lacks. Ignoring that filter would
-/// change more calls than the sender has selected.
-pub fn check_body_has_no_filter(query: &str, body: &[u8]) -> Result<(), Refusal> {
-    let is_in_form = |form: &[u8], name: &str| form_urlencoded::parse(form).any(|(key, _)| key == name);
+/// Fails if a body, as JSON or as a form, names the calls to change. It may have a `state`, because the
+/// payload of an alert often does.
+pub fn check_body_has_no_filter(body: &[u8]) -> Result<(), Refusal> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let json = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body);
-    let is_in_body =
-        |name: &str| json.as_ref().map_or_else(|_| is_in_form(body, name), |json| json.contains_key(name));
-    let filters = ["resource", "consumer", "team", "state", "since", "ids"];
-    match filters.into_iter().find(|name| is_in_body(name) && !is_in_form(query.as_bytes(), name)) {
+    let is_in_body = |name: &&str| match &json {
+        Ok(json) => json.contains_key(*name),
+        Err(_) => form_urlencoded::parse(body).any(|(key, _)| key == *name),
+    };
+    match ["resource", "consumer", "team", "ids"].into_iter().find(is_in_body) {
         Some(name) => Err(Refusal::invalid(format!(
-            "{name}: this route reads no body; select calls in the query, as in ?consumer=NAME"
+            "{name}: this route reads no body; select calls in the query, as in ?consumer=NAME, \
+             or change one call with DELETE /_calls/ID or POST /_calls/ID/retry"
         ))),
         None => Ok(()),
     }
