@@ -10,7 +10,7 @@ use super::{Label, LimitName, ResourceName, ResourcePattern, WallTime};
 pub type TokenName = LimitName;
 
 /// The sequence number of a token among all tokens ever created. Never reused. A team
-/// has the id of its first token ([`Tokens::team`]).
+/// has the id of its first token (see `Tokens::team`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct TokenId(#[n(0)] pub u64);
