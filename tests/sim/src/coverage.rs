@@ -11,7 +11,7 @@ pub struct Coverage {
     counts: BTreeMap<&'static str, u64>,
 }
 
-/// Everything that a thousand seeds must reach. Search for a name to find the code that counts it.
+/// Everything that a long run must reach. Search for a name to find the code that counts it.
 pub const REQUIRED: &[&str] = &[
     // Faults that took effect.
     "crash of a leader",

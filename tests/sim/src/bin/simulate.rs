@@ -31,8 +31,9 @@ use tollgate_sim::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A run of at least this many seeds must cover every kind of event.
-const FULL_COVERAGE_SEEDS: u64 = 500;
+/// A run of at least this many seeds must cover every kind of event. The rarest kinds occur in about three of
+/// a thousand seeds, so a shorter run could miss one by chance.
+const FULL_COVERAGE_SEEDS: u64 = 5_000;
 
 /// Simulates whole clusters under faults, and checks that they keep their guarantees.
 #[derive(Parser)]
