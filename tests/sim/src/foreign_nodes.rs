@@ -40,7 +40,9 @@ struct ForeignNode {
 
 enum Kind {
     /// Runs from the disk of an earlier cluster, and collects its peers' claims that it does not belong.
-    Stale(PeerRejections),
+    /// `was_founding_known` says whether all members knew the cluster's founding id when the disk was
+    /// swapped.
+    Stale { rejections: PeerRejections, was_founding_known: bool },
     /// Runs as a single-node cluster without resources or configured peers.
     Empty,
     /// Has run alone and holds resources, but is now configured with the peers of the cluster. Once it has
@@ -69,7 +71,7 @@ impl Simulation {
         let Some(address) = members.by_id.get(&id).map(|member| member.peer_address.clone()) else { return };
         // Two stale nodes out of three are a majority. The third node survives their rejections only if it
         // knows the cluster's founding id, so skip the fault otherwise.
-        let is_founding_known = members.by_id.values().all(|other| self.is_foreign_or_knows_founding(other));
+        let is_founding_known = members.by_id.values().all(|other| self.knows_founding(other));
         let is_unsafe_second_stale_disk = !is_founding_known && !self.foreign_nodes.by_address.is_empty();
         let has_unregistered_disk = members.by_id.values().any(|member| member.incarnation.is_none());
         if is_unsafe_second_stale_disk || has_unregistered_disk {
@@ -83,12 +85,19 @@ impl Simulation {
             "two stale disks at once"
         });
         self.crash_node(id, duration_ms);
-        self.add_foreign_node(address, party, Kind::Stale(PeerRejections::default()), duration_ms);
+        let kind =
+            Kind::Stale { rejections: PeerRejections::default(), was_founding_known: is_founding_known };
+        self.add_foreign_node(address, party, kind, duration_ms);
     }
 
-    fn is_foreign_or_knows_founding(&self, member: &Member) -> bool {
-        self.foreign_nodes.by_address.contains_key(&member.peer_address)
-            || self.handshake_party(member.id).is_some_and(|party| party.members.founding.is_some())
+    /// Whether the member knows the cluster's founding id, or will know it when its own disk is back.
+    fn knows_founding(&self, member: &Member) -> bool {
+        match self.foreign_nodes.by_address.get(&member.peer_address).map(|foreign| &foreign.kind) {
+            Some(Kind::Stale { was_founding_known, .. }) => *was_founding_known,
+            // The member's disk was wiped, so it never returns.
+            Some(Kind::Empty | Kind::InUse { .. }) => true,
+            None => self.handshake_party(member.id).is_some_and(|party| party.members.founding.is_some()),
+        }
     }
 
     /// Sometimes runs a wiped machine as a single-node cluster for `duration_ms`, before it rejoins.
@@ -114,7 +123,7 @@ impl Simulation {
             self.foreign_nodes.by_address.get(address).filter(|foreign| self.now < foreign.repaired_at)?;
         let is_empty = match foreign.kind {
             Kind::Empty => true,
-            Kind::Stale(_) => false,
+            Kind::Stale { .. } => false,
             Kind::InUse { .. } => return None,
         };
         let members = Members::clone(&foreign.party.members);
@@ -180,7 +189,7 @@ impl Simulation {
 
         // The foreign node calls the node.
         match &mut foreign.kind {
-            Kind::Stale(rejections) => {
+            Kind::Stale { rejections, .. } => {
                 if node_address == address {
                     return Reaction::KeepsRunning;
                 }
