@@ -211,7 +211,7 @@ pub struct GrantedPermit {
     /// node also accepts `ReleasePermitRequest.unanswered` and `AcquirePermitRequest.call_id`.
     #[prost(uint32, tag = "10")]
     pub rules: u32,
-    /// Headers to include in VendorFeedback, in lower case, besides `date`, `age` and those whose name contains
+    /// Headers to include in VendorFeedback, in lower case, besides `date`, `age` and headers whose name contains
     /// `retry-after`, `limit`, `requests-left`, `quota`, `usage`, `remaining`, `reset`, `cost` or `credit`. The node's
     /// presets read them.
     #[prost(string, repeated, tag = "11")]
@@ -554,7 +554,7 @@ pub struct ReleasePermitRequest {
     /// How long after its grant the call had reached the vendor, at the latest: 0 to 1 hour. If the vendor has answered,
     /// windows count the call from then, so slow responses waste less of them. Count from when you sent the request for
     /// the permit, plus `waited`, and add time for the network. The time may exceed `Resource.dispatch_tolerance`: sliding
-    /// windows and those that open with a request then count the call for longer, if it still counts at the release. A call
+    /// windows and windows that a request opens then count the call for longer, if it still counts at the release. A call
     /// counts from this release at the latest, and always if its permit was replayed. After a quiet minute, it counts from
     /// the vendor's first response at the earliest.
     #[prost(message, optional, tag = "10")]
@@ -2496,7 +2496,7 @@ pub struct Resource {
     /// if none matches, the cost is 1. Presets set this field.
     #[prost(message, repeated, tag = "18")]
     pub operation_costs: ::prost::alloc::vec::Vec<OperationCost>,
-    /// Patterns of valid operations (see `Limit.operations`), in addition to those in limits and operation_costs. Up to
+    /// Patterns of valid operations (see `Limit.operations`), besides the patterns in limits and operation_costs. Up to
     /// 100.
     #[prost(string, repeated, tag = "19")]
     pub known_operations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -3059,7 +3059,7 @@ pub struct GetResourceUsageRequest {
     /// Only this key, consumer or subject. Empty: all.
     #[prost(string, tag = "2")]
     pub scope_value: ::prost::alloc::string::String,
-    /// How many keys, consumers or subjects to return for each limit: 1 to 1,000, default 100. Those with the least room
+    /// How many keys, consumers or subjects to return for each limit: 1 to 1,000, default 100. Entries with the least room
     /// come first.
     #[prost(uint32, tag = "3")]
     pub max_scope_values: u32,
@@ -3103,13 +3103,13 @@ pub struct GetResourceUsageResponse {
     /// The number of running proxies that serve the resource.
     #[prost(uint64, tag = "10")]
     pub proxies: u64,
-    /// The proxies through which calls to the resource fail, and those that are gone: the first 100.
+    /// The first 100 proxies that are gone, or through which calls to the resource fail.
     #[prost(message, repeated, tag = "11")]
     pub proxy_problems: ::prost::alloc::vec::Vec<ProxyProblem>,
     /// How many of the `failed_calls` failed because of the credential, its permissions or the account's credit.
     #[prost(uint64, tag = "12")]
     pub rejected_calls: u64,
-    /// The times of recent calls. For a template, those of its instances.
+    /// The times of recent calls. A template includes its instances' calls.
     #[prost(message, optional, tag = "13")]
     pub times: ::core::option::Option<CallTimes>,
     /// The requests that wait now or were recently denied, by consumer and obstacle: at most 16 groups.
@@ -3124,7 +3124,7 @@ pub struct GetResourceUsageResponse {
     /// The limit that the vendor's standard headers, such as `RateLimit-Limit`, have last stated within about 5 minutes.
     #[prost(message, optional, tag = "17")]
     pub advertised_limit: ::core::option::Option<AdvertisedLimit>,
-    /// All calls of the last 5 minutes. For a template, those of its instances, if the token covers them all.
+    /// All calls of the last 5 minutes. A template includes its instances' calls, if the token covers them all.
     #[prost(message, optional, tag = "18")]
     pub results: ::core::option::Option<CallResults>,
     /// The consumers and endpoints among them that have errors: the first 32, starting with the most failed calls.
@@ -3229,7 +3229,7 @@ pub struct ProxyProblem {
     /// The cause for programs, such as CREDENTIAL_REJECTED, VENDOR_UNREACHABLE or GONE.
     #[prost(string, tag = "2")]
     pub problem: ::prost::alloc::string::String,
-    /// The cause for people. The wording may change.
+    /// A description of the cause. The wording may change.
     #[prost(string, tag = "3")]
     pub detail: ::prost::alloc::string::String,
     /// Calls through this proxy that failed in the last minute.
@@ -3248,7 +3248,7 @@ pub struct BudgetFigures {
     /// The time until the schedule next opens or closes. Absent: it never does.
     #[prost(message, optional, tag = "3")]
     pub changes_in: ::core::option::Option<::prost_types::Duration>,
-    /// The budget's share of each limit, by scope value. Those with the least room come first.
+    /// The budget's share of each limit, by scope value. Entries with the least room come first.
     #[prost(message, repeated, tag = "4")]
     pub uses: ::prost::alloc::vec::Vec<BudgetUse>,
 }
@@ -5230,7 +5230,7 @@ pub struct ResourceHistory {
     /// The resource. Empty in `GetHistoryResponse.others`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Calls that got a permit, excluding those released as not sent, or with OUTCOME_UNKNOWN and a cost of 0.
+    /// Calls that got a permit, excluding calls released as not sent, or with OUTCOME_UNKNOWN and a cost of 0.
     #[prost(uint64, repeated, tag = "2")]
     pub calls: ::prost::alloc::vec::Vec<u64>,
     /// Calls that the vendor refused because of its limits, as reported by clients.
@@ -5312,7 +5312,7 @@ pub struct AuditEvent {
     /// The name of the resource, tenant or token, or the id of the member. Empty for a restore.
     #[prost(string, tag = "6")]
     pub target: ::prost::alloc::string::String,
-    /// What changed, for people: the old and new values of an update, or the reason of a pause. The wording may change.
+    /// A description of the change: an update's old and new values, or the reason for a pause. The wording may change.
     #[prost(string, tag = "7")]
     pub detail: ::prost::alloc::string::String,
 }
@@ -5800,7 +5800,7 @@ pub struct GetOverviewResponse {
     /// The totals of all pages.
     #[prost(message, optional, tag = "3")]
     pub totals: ::core::option::Option<OverviewTotals>,
-    /// One for each proxy and upstream: the first 1,000. Those with a problem come first, and each group is sorted by address.
+    /// One for each proxy and upstream: the first 1,000. Problems come first, and each group is sorted by address.
     #[prost(message, repeated, tag = "4")]
     pub proxies: ::prost::alloc::vec::Vec<ProxyOverview>,
     /// Sentences about problems that affect all resources, such as a full disk. The wording may change.
@@ -6010,7 +6010,7 @@ pub struct ReportProxyRequest {
     /// The time that the counts cover: 1 ms to 1 h. Required.
     #[prost(message, optional, tag = "2")]
     pub period: ::core::option::Option<::prost_types::Duration>,
-    /// At most 1,000. Those whose resource does not exist are not listed.
+    /// At most 1,000. Entries whose resource does not exist are not listed.
     #[prost(message, repeated, tag = "3")]
     pub upstreams: ::prost::alloc::vec::Vec<ProxyUpstream>,
     /// If true and no further report comes within 10 s, the proxy is listed with the problem GONE for an hour, or for up to
@@ -6042,7 +6042,7 @@ pub struct ProxyUpstream {
     /// letters and underscores. Empty if calls get through.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
-    /// The problem for people: up to 500 bytes, without control characters.
+    /// A description of the problem: up to 500 bytes, without control characters.
     #[prost(string, tag = "7")]
     pub detail: ::prost::alloc::string::String,
     /// The calls that failed in the last minute, by HTTP status, `hung_up` if the caller gave up, or `broke_off` if the body did.
@@ -6110,7 +6110,7 @@ pub struct FailingTenant {
     /// The tenant's instance of the template, such as `hubspot/4711`. Required.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The cause, for people: up to 500 bytes, without control characters.
+    /// A description of the cause: up to 500 bytes, without control characters.
     #[prost(string, tag = "2")]
     pub detail: ::prost::alloc::string::String,
 }
@@ -6144,7 +6144,7 @@ pub struct DeferredCalls {
     /// The newest dead letters: at most 5, and at most 100 in one report.
     #[prost(message, repeated, tag = "9")]
     pub dead_letters: ::prost::alloc::vec::Vec<DeadLetter>,
-    /// The imports that have stored calls: at most 10, and at most 100 in one report. Those that run come first.
+    /// The imports that have stored calls: at most 10, and at most 100 in one report. Running imports come first.
     #[prost(message, repeated, tag = "10")]
     pub imports: ::prost::alloc::vec::Vec<Import>,
     /// The waiting calls that are paused.
@@ -6172,7 +6172,7 @@ pub struct Import {
     /// Calls that have not finished.
     #[prost(uint64, tag = "3")]
     pub waiting: u64,
-    /// Those of them that are paused.
+    /// How many of these calls are paused.
     #[prost(uint64, tag = "4")]
     pub paused: u64,
     /// Calls that the vendor has performed.
@@ -6382,7 +6382,7 @@ impl GrantState {
 pub enum ImportAction {
     /// Not valid.
     Unspecified = 0,
-    /// Stop sending its calls, including those that arrive later.
+    /// Stop sending the import's calls, including calls that arrive later.
     Pause = 1,
     /// Send its calls again.
     Resume = 2,
@@ -8210,7 +8210,7 @@ pub struct RevokeTokenResponse {}
 /// Checks a secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckTokenRequest {
-    /// The secret that somebody has presented. Empty if they have presented none.
+    /// The secret that a caller has presented. Empty if the caller has presented none.
     #[prost(string, tag = "1")]
     pub secret: ::prost::alloc::string::String,
     /// The resource that they want permits for. Empty: they want to read the whole cluster's state.
@@ -8248,7 +8248,7 @@ pub struct CheckTokenResponse {
 pub enum Permission {
     /// Refused in requests.
     Unspecified = 0,
-    /// Acquire permits, renew and release those of the token's team, and send reports.
+    /// Acquire permits, renew and release the permits of the token's team, and send reports.
     Permits = 1,
     /// Read definitions and usage, and estimate work. With `**`, also read the cluster's state.
     Reading = 2,
@@ -9032,7 +9032,7 @@ pub mod backup_service_client {
         /// changes until the last piece has arrived. Safe to retry.
         ///
         /// Stop the old cluster first. Its permits have ended for the new one, and their slots are free. New permit ids and
-        /// slot generations are higher than all of them. The cluster keeps its own tokens, and adds those of the backup.
+        /// slot generations are higher than all of them. The cluster keeps its own tokens, and adds the backup's tokens.
         ///
         /// Errors:
         ///
@@ -9101,7 +9101,7 @@ pub mod backup_service_server {
         /// changes until the last piece has arrived. Safe to retry.
         ///
         /// Stop the old cluster first. Its permits have ended for the new one, and their slots are free. New permit ids and
-        /// slot generations are higher than all of them. The cluster keeps its own tokens, and adds those of the backup.
+        /// slot generations are higher than all of them. The cluster keeps its own tokens, and adds the backup's tokens.
         ///
         /// Errors:
         ///
