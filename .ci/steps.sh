@@ -213,6 +213,11 @@ released_versions() { TOLLGATE=$binary tests/released/run; }
 
 packages() { TOLLGATE=$binary tests/packages/run; }
 
+client_packages() {
+  has node --version && has go version || return $skipped
+  tests/packages/clients
+}
+
 rust_client_package() { TOLLGATE=$binary tests/packages/rust-client/run; }
 
 proxy() { TOLLGATE=$binary tests/proxy/run --ignore test_outages.py; }
