@@ -130,7 +130,7 @@ export class Caller {
       // The node may have failed during the wait for a connection.
       node = this.nodes.pick();
     }
-    if (tries.left <= 0 && !(call.mustBeSent && tries.extend())) throw tries.errorOfDeadline(call.requestId);
+    if (tries.left <= 0 && !(call.mustBeSent && tries.extend())) throw tries.error(call.requestId);
 
     const toWait = Math.max(0, waitEndsAt - now());
     const poll = stream ? undefined : tries.pollFor(toWait);
@@ -189,7 +189,7 @@ export class Caller {
     if (fault.verdict === "final") throw fault.toError(true);
     const pause = tries.pauseAfter(node, fault, tookTooLong);
     if (pause === undefined || (call.once && !tries.isCertain)) {
-      throw tries.errorOf(fault, call.requestId);
+      throw tries.error(call.requestId);
     }
     if (fault.isSilence) this.#silence.goOn(fault.message, tries.left);
     await sleep(pause, call.signal, call.inBackground ? backgroundTimer : undefined);

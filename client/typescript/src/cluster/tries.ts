@@ -52,9 +52,7 @@ export class Tries {
   #endsAt: number;
   readonly #answerMin: number;
   #timeout = TRY_TIMEOUT;
-  /** The last error that came from a node. It is more informative than a later connection error. */
-  #spoken: Fault | undefined;
-  #last: Fault | undefined;
+  #reportedFault: Fault | undefined;
   #isExtended = false;
   readonly #misconfigured = new Set<string>();
 
@@ -106,8 +104,7 @@ export class Tries {
     if (tookTooLong) this.#timeout = Math.min(this.#timeout * 2, TRY_TIMEOUT_MAX);
     if (fault.verdict === "misconfigured") this.#misconfigured.add(node);
     else this.isCertain &&= fault.verdict === "unsent";
-    this.#last = fault;
-    if (fault.reason) this.#spoken = fault;
+    this.#reportedFault = moreUseful(this.#reportedFault, fault, tookTooLong);
     this.#failures++;
     this.mayBeQueued = false;
     // Wait for the exponential backoff or the node's `retryAfter`, whichever is longer. Add jitter, so that calls that
@@ -117,15 +114,16 @@ export class Tries {
     return this.#misconfigured.size >= this.#nodes.size || pause + this.#answerMin >= this.left ? undefined : pause;
   }
 
-  /** The error for the caller if the deadline passed before the next attempt. */
-  errorOfDeadline(requestId: string | undefined): Error {
-    if (this.#last) return this.errorOf(this.#last, requestId);
-    return new Unavailable("OVERLOADED", UNSENT, { isTemporary: true });
-  }
-
-  /** The error for the caller after the last failed attempt. */
-  errorOf(fault: Fault, requestId: string | undefined): Error {
+  /** The error for the caller if no further attempt is possible. */
+  error(requestId: string | undefined): Error {
+    if (!this.#reportedFault) return new Unavailable("OVERLOADED", UNSENT, { isTemporary: true });
     const neverReached = !this.#nodes.hasAnswered;
-    return (this.#spoken ?? fault).toError(this.isCertain, { ...(requestId && { requestId }), neverReached });
+    return this.#reportedFault.toError(this.isCertain, { ...(requestId && { requestId }), neverReached });
   }
+}
+
+/** Chooses the fault to report. A node's error says most, and a timeout least: the deadline can cut an attempt short. */
+function moreUseful(earlier: Fault | undefined, latest: Fault, isTimeout: boolean): Fault {
+  if (!earlier || earlier.verdict === "misconfigured" || latest.reason) return latest;
+  return earlier.reason || isTimeout ? earlier : latest;
 }

@@ -60,7 +60,7 @@ class Tries:
     polls_ended: int = 0
     _polled_at: float = 0.0
     _misconfigured: int = 0
-    _node_fault: Fault | None = None
+    _reported_fault: Fault | None = None
 
     def begin(self, now: float) -> None:
         """Records the start of an attempt."""
@@ -106,15 +106,20 @@ class Tries:
         is_certain = self.is_certain and fault.verdict is not Verdict.UNKNOWN
         pause = self._pause(fault.retry_after)
         is_over = now + pause + ANSWER_MIN >= min(self.ends_at, ends_at) or not (is_certain or self.repeat)
+        self._reported_fault = _more_useful(self._reported_fault, fault)
         if fault.verdict is Verdict.FINAL or self._misconfigured >= self.nodes or is_over:
-            # Prefer the last error from a node over a connection error, which says less.
-            reported = fault if fault.reason or self._node_fault is None else self._node_fault
-            raise reported.error(certain=is_certain)
+            raise self._reported_fault.error(certain=is_certain)
         self.is_certain = is_certain
-        self._node_fault = fault if fault.reason else self._node_fault
         return pause
 
     def _pause(self, at_least: float | None) -> float:
         backoff = min(PAUSE_MIN * 2 ** min(self.number - self.polls_ended - 1, 10), PAUSE_MAX)
         # Jitter only lengthens the delay, so no retry comes too early, and calls that failed together retry at different times.
         return max(backoff * random.uniform(1, 2), (at_least or 0) * random.uniform(1, 1.5))
+
+
+def _more_useful(earlier: Fault | None, latest: Fault) -> Fault:
+    """Chooses the fault to report. A node's error says most, and a timeout least: the deadline can cut an attempt short."""
+    if earlier is None or earlier.is_misconfiguration or latest.reason:
+        return latest
+    return earlier if earlier.reason or latest.is_late else latest
