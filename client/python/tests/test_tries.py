@@ -10,6 +10,7 @@ OF_NODE = Fault("no leader", reason="NO_LEADER")
 OF_BALANCER = Fault("answered 503", is_unsent=True, is_of_gateway=True)
 REFUSED = Fault("connection refused", is_unsent=True)
 WRONG_PORT = Fault("wrong port", is_unsent=True, is_misconfiguration=True)
+TOO_LARGE = Fault("answered 413", "invalid_argument")
 TIMEOUT = Fault("timed out", is_late=True)
 
 
@@ -19,6 +20,7 @@ TIMEOUT = Fault("timed out", is_late=True)
         (OF_BALANCER, TIMEOUT, OF_BALANCER),
         (OF_BALANCER, REFUSED, REFUSED),
         (OF_NODE, REFUSED, OF_NODE),
+        (OF_NODE, TOO_LARGE, TOO_LARGE),
         (REFUSED, OF_NODE, OF_NODE),
         (WRONG_PORT, TIMEOUT, TIMEOUT),
     ],

@@ -14,6 +14,9 @@ import { PermitStream } from "./stream.js";
 import { Streams } from "./streams.js";
 import { Tries } from "./tries.js";
 
+/** Timers count whole milliseconds on a coarse clock, so they can fire up to this many milliseconds early. */
+const TIMER_ERROR_MAX = 3;
+
 /** The upper bound on a call's total time, including its queue wait. */
 const DEADLINE_MAX = 3_600_000;
 
@@ -161,7 +164,7 @@ export class Caller {
     } catch (failure) {
       if (!(failure instanceof Failure)) throw failure;
       tries.leaveLane();
-      await this.#pause(call, tries, node, failure, now() - triedAt >= timeout);
+      await this.#pause(call, tries, node, failure, now() - triedAt >= timeout - TIMER_ERROR_MAX);
       return undefined;
     }
   }

@@ -125,5 +125,5 @@ export class Tries {
 /** Chooses the fault to report. A node's error says most, and a timeout least: the deadline can cut an attempt short. */
 function moreUseful(earlier: Fault | undefined, latest: Fault, isTimeout: boolean): Fault {
   if (!earlier || earlier.verdict === "misconfigured" || latest.reason) return latest;
-  return earlier.reason || isTimeout ? earlier : latest;
+  return earlier.reason || (isTimeout && latest.verdict !== "misconfigured") ? earlier : latest;
 }

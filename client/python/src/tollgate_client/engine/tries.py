@@ -120,6 +120,6 @@ class Tries:
 
 def _more_useful(earlier: Fault | None, latest: Fault) -> Fault:
     """Chooses the fault to report. A node's error says most, and a timeout least: the deadline can cut an attempt short."""
-    if earlier is None or earlier.is_misconfiguration or latest.reason:
+    if earlier is None or earlier.is_misconfiguration or latest.reason or latest.verdict is Verdict.FINAL:
         return latest
     return earlier if earlier.reason or latest.is_late else latest
