@@ -59,6 +59,7 @@ pub use self::{
 };
 use self::{counters::CounterBytes, monitoring::last_entry::LastEntry};
 use crate::{
+    counter::WallStep,
     model::{
         CallChange, CircuitChange, CircuitState, ClusterTime, Command, CommandOutcome, CommandResult,
         LogVersion, PermitId, QuotaChange, RefreshClaim, RequestId, ResourceName, ResourcePattern, Stamp,
@@ -139,6 +140,9 @@ pub struct Limiter {
     /// Coordinates the refreshes of OAuth tokens.
     #[cbor(n(19), default, skip_if = "RefreshClaims::is_empty")]
     refresh_claims: RefreshClaims,
+    /// The latest step back of the wall time, which decides the window of counters that it has not seen.
+    #[n(20)]
+    last_wall_step: Option<WallStep>,
     /// The events of the last applied entry, for logs and statistics.
     #[cbor(skip)]
     last_entry: LastEntry,

@@ -18,9 +18,9 @@
 //!
 //! The window boundaries are part of the state, so the time zone is looked up only when the window changes.
 //!
-//! **When wall time steps back**, a counter's window may lie in the future. A clock that is wrongly behind
-//! looks like a corrected one, so the counter goes on counting there for one period of cluster time. Then it
-//! moves to the window of that moment, with its use.
+//! **When wall time steps back**, a counter's window may lie in the future. The counter goes on counting
+//! there for one period of cluster time (`wall_step.rs`). Then it moves to the window of that moment, with
+//! its use.
 
 use minicbor::{Decode, Encode};
 
@@ -28,6 +28,7 @@ use super::{
     calendar::window_at,
     debit::DebitPosition,
     kind::{Counter, WindowParams},
+    wall_step::WallStep,
 };
 use crate::model::{Anchor, ClusterTime, FixedWindow, Nanos, Stamp, WallTime};
 
@@ -138,8 +139,9 @@ impl CalendarWindowCounter {
         if used < UNKNOWN_USE { used } else { u128::from(params.window.amount) }
     }
 
-    /// The counter after the wall time has stepped back from `before` to `now`.
-    pub(super) fn after_step_back(self, params: Params<'_>, before: Stamp, now: Stamp) -> Self {
+    /// The counter after the wall time has stepped back.
+    pub(super) fn after_step_back(self, params: Params<'_>, step: WallStep) -> Self {
+        let WallStep { before, after: now } = step;
         // A clock that is behind by less than a period must not reopen an idle counter's earlier window.
         // After a longer step, such a counter keeps its window, which has the true use if the clock was fast.
         let is_short_step = before.wall.0.abs_diff(now.wall.0) < params.window.period.0;
@@ -149,6 +151,16 @@ impl CalendarWindowCounter {
         CalendarWindowCounter {
             moves_at: lies_in_future.then_some(now.cluster + params.window.period),
             ..counter
+        }
+    }
+
+    /// If `other` counts in a future window that is later than this counter's, moves there with the use.
+    pub(super) fn join_future_window(&mut self, other: &Self, params: Params<'_>, now: Stamp) {
+        if other.moves_at.is_some_and(|moves_at| now.cluster < moves_at) {
+            let current = self.advanced_to(params, now);
+            if current.start < other.start {
+                *self = CalendarWindowCounter { used: current.used, next_used: 0, ..*other };
+            }
         }
     }
 

@@ -36,6 +36,7 @@ mod slab;
 mod sliding_window;
 mod slots;
 mod token_bucket;
+mod wall_step;
 
 pub(crate) use counts_for::{counts_for, counts_since, most_within};
 pub use debit::Debit;
@@ -43,6 +44,7 @@ pub use rate::RateCounter;
 pub use share::ReserveDebit;
 pub(crate) use share::{aligned_with_limit, parts_per_unit, share_parts};
 pub use slots::{SlotHolder, Slots};
+pub(crate) use wall_step::WallStep;
 
 /// The parameters of a counter: the limit's own parameters and the resource's dispatch tolerance.
 #[derive(Clone, Copy, Debug)]

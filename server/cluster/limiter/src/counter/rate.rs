@@ -101,16 +101,6 @@ impl RateCounter {
         Debit { amount, position }
     }
 
-    /// The counter after the wall time has stepped back from `before` to `now`.
-    pub(crate) fn after_step_back(&self, params: CounterParams, before: Stamp, now: Stamp) -> RateCounter {
-        match (self, KindParams::of(params)) {
-            (RateCounter::CalendarWindow(counter), KindParams::CalendarWindow(window)) => {
-                RateCounter::CalendarWindow(counter.after_step_back(window, before, now))
-            }
-            _ => self.clone(),
-        }
-    }
-
     /// Debits `amount` of past use that was taken over from another limit. For a window that opens with the
     /// first request, the start of the vendor's window is then unknown, so our window is *floating*: it stays
     /// open until one period after its newest grant.

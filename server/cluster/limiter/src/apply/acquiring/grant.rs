@@ -78,7 +78,15 @@ impl Limiter {
             NewPermit::new(id, &state.effective, acquire, &plan.demands, leased, now.cluster);
         new_permit.widened_by =
             widening::for_request(state, &acquire.consumer, &plan.demands, log_version, now);
-        debit_limits(state, &acquire.consumer, &plan.demands, &mut new_permit, log_version, now);
+        debit_limits(
+            state,
+            &acquire.consumer,
+            &plan.demands,
+            &mut new_permit,
+            log_version,
+            self.last_wall_step,
+            now,
+        );
         // All counters of a resource are charged to the team that last added one.
         if acquire.team.is_some() && state.counter_memory().bytes > memory_before.bytes {
             state.memory_charged_to = acquire.team;

@@ -277,12 +277,12 @@ impl<'a> LimitCounter<'a> {
         change: impl FnOnce(&mut RateCounter, CounterParams) -> T,
     ) -> T {
         if let Some(counter) = counters.get_mut(id) {
-            self.align_window(counter);
+            self.align_window(counter, params, now);
             return change(counter, params);
         }
 
         let mut counter = RateCounter::fresh(params, now);
-        self.align_window(&mut counter);
+        self.align_window(&mut counter, params, now);
         let result = change(&mut counter, params);
         let is_idle = counter.fresh_in(params, now).is_zero();
         if !is_idle {
@@ -291,9 +291,10 @@ impl<'a> LimitCounter<'a> {
         result
     }
 
-    fn align_window(&self, counter: &mut RateCounter) {
+    fn align_window(&self, counter: &mut RateCounter, params: CounterParams, now: Stamp) {
         if let Some(whole) = self.counter {
             counter.align_window_with(whole);
+            counter.join_future_window(whole, params, now);
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
         },
         results::coalesce::check_result,
     },
+    counter::WallStep,
     model::{
         CallOutcome, ClusterTime, CommandError, CommandOutcome, CommandResult, LogVersion, MAX_AMOUNT, Nanos,
         PermitId, Release, Stamp, Violation,
@@ -60,8 +61,15 @@ impl Limiter {
 
         // Correct the debits to the call's actual cost. That can change how much memory the counters take.
         let memory_before = state.counter_memory();
-        let acquired_cost =
-            settle_and_record(state, &mut permit, release, &mut self.last_entry, self.log_version, now);
+        let acquired_cost = settle_and_record(
+            state,
+            &mut permit,
+            release,
+            &mut self.last_entry,
+            self.log_version,
+            self.last_wall_step,
+            now,
+        );
         self.counter_bytes.change(memory_before, state.counter_memory());
 
         // Apply the call's outcome and the vendor's response.
@@ -189,11 +197,12 @@ fn settle_and_record(
     release: &Release,
     last_entry: &mut LastEntry,
     log_version: LogVersion,
+    last_step: Option<WallStep>,
     now: Stamp,
 ) -> u64 {
     let acquired_cost = debited_cost(state, permit);
     last_entry.subtract_from_quotas(state, permit);
-    settle::on_release(state, permit, release, log_version, now);
+    settle::on_release(state, permit, release, log_version, last_step, now);
     if release.outcome != CallOutcome::NotSent {
         last_entry.add_to_quotas(state, permit);
     }

@@ -14,6 +14,7 @@ use crate::{
             debit::{LimitCounter, Settlement},
         },
     },
+    counter::WallStep,
     model::{CallOutcome, Label, LogVersion, Nanos, Release, Stamp, VendorAnswer, percent_of},
     state::{Counters, Debited, LimitState, Permit, ResourceState, counter_params_of},
 };
@@ -56,6 +57,7 @@ pub(crate) fn on_release(
     permit: &mut Permit,
     release: &Release,
     log_version: LogVersion,
+    last_step: Option<WallStep>,
     now: Stamp,
 ) {
     let vendor = VendorCosts::of(state, permit, release, log_version);
@@ -90,7 +92,7 @@ pub(crate) fn on_release(
         }
     }
     if release.outcome != CallOutcome::NotSent {
-        debit_new_dimensions(state, permit, release, vendor.answer_for_dimensions, now);
+        debit_new_dimensions(state, permit, release, vendor.answer_for_dimensions, last_step, now);
     }
 }
 
@@ -202,6 +204,7 @@ fn debit_new_dimensions(
     permit: &Permit,
     release: &Release,
     answer: Option<&VendorAnswer>,
+    last_step: Option<WallStep>,
     now: Stamp,
 ) {
     // Start with the vendor's amounts, if there are any. The caller's amounts replace them.
@@ -232,22 +235,34 @@ fn debit_new_dimensions(
                 continue;
             }
         }
-        debit_limit_and_budget(state, &permit.consumer, &demand, now);
+        debit_limit_and_budget(state, &permit.consumer, &demand, last_step, now);
     }
 }
 
 /// Debits the demand from its rate limit, and then from the consumer's budget, even if that overdraws them.
-fn debit_limit_and_budget(state: &mut ResourceState, consumer: &Label, demand: &Demand, now: Stamp) {
+fn debit_limit_and_budget(
+    state: &mut ResourceState,
+    consumer: &Label,
+    demand: &Demand,
+    last_step: Option<WallStep>,
+    now: Stamp,
+) {
     let ResourceState { effective: definition, limits, .. } = state;
     let params = counter_params_of(definition, &definition.limits[demand.limit]);
     let LimitState { counters, shares, by_consumer, .. } = &mut limits[demand.limit];
     let Counters::Rate(counters) = counters else { return };
     let scope_value = &demand.scope_value;
-    // The limit's own counter is aligned with no other window. `change` recreates a counter that was dropped
-    // as idle.
-    LimitCounter::unaligned(params).change(counters, scope_value, params, now, |counter, params| {
-        counter.debit(params, demand.amount, now);
-    });
+    // `change` recreates a counter that was dropped as idle.
+    let future = last_step.and_then(|step| step.future_window(params, now));
+    LimitCounter { params, counter: future.as_ref() }.change(
+        counters,
+        scope_value,
+        params,
+        now,
+        |counter, params| {
+            counter.debit(params, demand.amount, now);
+        },
+    );
     if let Some(budget_context) = BudgetContext::of(definition, consumer) {
         let whole_limit = LimitCounter { params, counter: counters.get(scope_value) };
         budget_context.debit(whole_limit, shares, by_consumer, demand, now);

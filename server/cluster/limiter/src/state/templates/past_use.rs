@@ -7,7 +7,7 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
-    counter::{CounterParams, RateCounter},
+    counter::{CounterParams, RateCounter, WallStep},
     model::{Label, Limit, LogVersion, Nanos, Resource, Scope, Stamp},
     state::{Counters, ResourceState, Scoped, counter_params_of},
 };
@@ -28,9 +28,9 @@ impl PastUse {
         CounterParams { kind: &self.limit.kind, dispatch_tolerance: self.dispatch_tolerance }
     }
 
-    pub(in crate::state) fn step_wall_back(&mut self, before: Stamp, now: Stamp) {
+    pub(in crate::state) fn step_wall_back(&mut self, step: WallStep) {
         let params = CounterParams { kind: &self.limit.kind, dispatch_tolerance: self.dispatch_tolerance };
-        self.counters.step_wall_back(params, before, now);
+        self.counters.step_wall_back(params, step);
     }
 
     /// A lower bound on the time until all the use has expired. `None` if it already has.

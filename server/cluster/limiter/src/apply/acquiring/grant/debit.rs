@@ -7,7 +7,7 @@ use crate::{
         acquiring::request::Demand,
         budgets::{BudgetContext, debit::LimitCounter},
     },
-    counter::{CounterParams, Debit, RateCounter, Slots},
+    counter::{CounterParams, Debit, RateCounter, Slots, WallStep},
     model::{Concurrency, Label, LogVersion, Nanos, Resource, Stamp},
     state::{Counters, Debited, LimitState, PermitSlot, ResourceState, counter_params_of},
 };
@@ -22,6 +22,7 @@ pub(super) fn debit_limits(
     demands: &[Demand],
     new_permit: &mut NewPermit,
     log_version: LogVersion,
+    last_step: Option<WallStep>,
     now: Stamp,
 ) {
     let permit = new_permit.id;
@@ -45,6 +46,9 @@ pub(super) fn debit_limits(
         match counters {
             Counters::Rate(counters) => {
                 let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, now));
+                if let Some(future) = last_step.and_then(|step| step.future_window(params, now)) {
+                    counter.join_future_window(&future, params, now);
+                }
                 let debit = match new_permit.widened_by {
                     Some(by)
                         if !definition.limits[demand.limit].shadow
