@@ -33,7 +33,8 @@ pub async fn accept(
         call.wait.unless_shutdown(deferred.large_requests.acquire()).await?.ok()
     };
     let to_store = new_call(deferred, call, deferral).await?;
-    if has_long_limit(&call.params.definition) {
+    // The read would only delay the receipt while the cluster is down.
+    if has_long_limit(&call.params.definition) && call.instance.definition.problem().is_none() {
         deferred.read_usage_if_missing(&call.upstream.context.client, &to_store.labels.resource).await;
     }
 
