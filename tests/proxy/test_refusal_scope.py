@@ -73,13 +73,13 @@ def test_a_large_backlog_notices_the_early_end_of_its_endpoints_hold(rig, with_s
     calls.vendor.script = lambda call: call.answer(*SPENT_DAY)
     assert eventually(lambda: proxy.call("/rest/posts", "POST").outcome == HELD)
     calls.command("pause")
-    calls.defer_all([calls.item("/rest/posts", {"number": number}) for number in range(900)])
+    calls.defer_all([calls.item("/rest/posts", {"number": number}) for number in range(400)])
     calls.command("resume")
     assert calls.is_paused_by("wait for a permit")
     calls.respond_with(200)
     refused = len(calls.vendor.calls)
     rig.cluster.command("resource", "resume", rig.resource)
-    assert eventually(lambda: len(calls.vendor.calls) > refused)
+    assert eventually(lambda: len(calls.vendor.calls) == refused + 400)
 
 
 def test_a_rejected_credential_fails_no_deferred_call_of_several_endpoints(rig, with_sqlite):

@@ -47,6 +47,7 @@ mod failure_counts;
 mod forecast;
 mod gauges;
 mod grants;
+mod held_calls;
 mod history;
 mod journal;
 mod limit_sizes;

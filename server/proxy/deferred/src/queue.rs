@@ -30,6 +30,7 @@ use crate::{
     Deferred, attempt,
     batch_plan::group_into_requests,
     demand::Demand,
+    held_calls::HeldCalls,
     history::QueueHistory,
     pauses::is_limit,
     progress::Progress,
@@ -85,6 +86,7 @@ struct QueueSender<'a> {
     /// The recent successes and failures of the queue's calls.
     history: Arc<Mutex<QueueHistory>>,
     failed_probes: FailedProbes,
+    held_calls: HeldCalls,
     /// Whether the calls that were started last are probes.
     has_sent_probe: bool,
     /// When to look for calls again, unless something else happens first.
@@ -140,6 +142,7 @@ pub async fn send(proxy: Arc<Proxy>, deferred: Arc<Deferred>, queue: CallQueue, 
         proxy: &proxy,
         deferred: &deferred,
         batch_size: Demand::of_queue(&queue).batch_size(),
+        held_calls: HeldCalls::of(&queue),
         queue,
         stop: stop.clone(),
         progress,
@@ -275,6 +278,7 @@ impl QueueSender<'_> {
             self.started_calls.extend(calls.iter().map(|member| (member.id, call.id)));
             self.waiting.insert(call.id, Instant::now());
             self.has_sent_probe = is_probe;
+            self.held_calls.record_start(&call);
             let replayer = Replayer {
                 proxy: self.proxy.clone(),
                 deferred: self.deferred.clone(),
@@ -383,6 +387,10 @@ impl QueueSender<'_> {
         if !matches!(progress, Progress::Granted) {
             self.waiting.remove(id);
             self.started_calls.retain(|_, request| *request != id);
+            if self.held_calls.record_end(id, &progress) {
+                // If the store fails, each call is still due when its own delay ends.
+                let _ = self.deferred.store.cancel_delays(self.queue.id).await;
+            }
         }
         let got_through = match progress {
             Progress::Granted => {

@@ -23,10 +23,10 @@ use tollgate_vendors::verdict::{Cause, Judgement, Performed};
 
 use crate::{
     consequence::{AttemptFacts, Consequence},
+    held_calls::recheck_delay,
     history::{FailedAttempt, FailureScope, PAUSE_MAX, PAUSE_MIN, QueueHistory, UntriedCalls},
     journal::Journal,
     progress::Progress,
-    unsendable_calls::held_call_delay,
 };
 
 /// A queue that is paused by a rate limit resumes this long before its next permit is expected.
@@ -179,7 +179,7 @@ impl RetryPolicy<'_> {
             }
             _ if self.is_overflow_queue && refusal.concerns_some_calls => Decision::retry(own_delay),
             _ if refusal.is_endpoint_held => Decision {
-                next: NextState::Wait(own_delay.min(held_call_delay(self.waiting_calls))),
+                next: NextState::Wait(own_delay.min(recheck_delay(self.waiting_calls))),
                 progress: Progress::Skipped(self.pause_after_refusal(refusal)),
             },
             // Pause instead of failing the call, because the team can resume the queue with another Tollgate

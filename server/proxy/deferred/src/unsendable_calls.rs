@@ -16,12 +16,6 @@ const DELAY_MAX: Duration = Duration::from_secs(30);
 /// After this many unsendable calls in a row, the queue stops looking for other calls.
 pub const UNSENDABLE_MAX: usize = 1_000;
 
-/// The time between two attempts of a call at a held endpoint, among this number of waiting calls. It is
-/// random, so that some calls are always due soon, and notice an early end of the hold.
-pub fn held_call_delay(waiting: i64) -> Duration {
-    DELAY_MIN + DELAY_PER_CALL.mul_f64(waiting.max(0) as f64 * rand::random_range(0.0..2.0))
-}
-
 #[derive(Default)]
 pub struct UnsendableCalls {
     tried_at: HashMap<CallId, Instant>,
@@ -39,17 +33,5 @@ impl UnsendableCalls {
 
     pub fn last_tried_at(&self) -> Option<Instant> {
         self.tried_at.values().copied().max()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn some_calls_of_a_large_held_backlog_are_due_soon_and_most_are_not() {
-        let delays: Vec<_> = (0..5_000).map(|_| held_call_delay(5_000)).collect();
-        let due_soon = delays.iter().filter(|delay| **delay < DELAY_MAX).count();
-        assert!((1..500).contains(&due_soon), "{due_soon}");
     }
 }

@@ -32,6 +32,9 @@ const PACE_KNOWN_AFTER: Millis = 3_000;
 /// How many waiting calls are read to find out when a released queue is due.
 const DUE_SCAN_MAX: i64 = 1_000;
 
+/// How many delays one transaction cancels, so that a large queue does not hold up other writes.
+const CANCELLED_AT_ONCE: i64 = 1_000;
+
 macro_rules! select_queues {
     ($rest:literal) => {
         concat!(
@@ -58,6 +61,8 @@ pub struct ReadyCall {
     pub bytes: u64,
     /// The number of its earlier attempts.
     pub attempts: u64,
+    /// Whether it has had a delay of its own.
+    pub was_delayed: bool,
     /// Whether it is safe to repeat.
     pub is_repeatable: bool,
     /// Whether this call is sent out of order, ahead of an earlier write that keeps failing. See
@@ -196,6 +201,27 @@ impl Store {
         self.writer.write(move |change| change.database.execute(stop, values![queue, hold])).await
     }
 
+    /// Makes all waiting calls of a queue due.
+    pub async fn cancel_delays(&self, queue: QueueId) -> Result<()> {
+        let cancel = "UPDATE tollgate_calls SET due_at = 0 WHERE state = {waiting} AND seq IN (SELECT seq FROM tollgate_calls
+            WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND seq > $2 AND due_at > 0 ORDER BY state, seq LIMIT $3) RETURNING seq";
+        let mut last_seq = 0;
+        loop {
+            let rows = self
+                .writer
+                .write(move |change| {
+                    change.database.query(cancel, values![queue, last_seq, CANCELLED_AT_ONCE])
+                })
+                .await?;
+            if rows.is_empty() {
+                return Ok(());
+            }
+            for row in rows {
+                last_seq = last_seq.max(row.integer("seq")?);
+            }
+        }
+    }
+
     /// Records that the calls of a queue get through again.
     pub async fn clear_problem(&self, queue: QueueId) -> Result<()> {
         let clear = "UPDATE tollgate_lines SET problem = '', turn_at = 0 WHERE id = $1";
@@ -287,6 +313,7 @@ fn read_ready(row: &Row) -> Result<ReadyCall> {
         id: CallId::read(row)?,
         bytes: row.integer("request_bytes")? as u64,
         attempts: row.integer("attempt")? as u64,
+        was_delayed: row.integer("due_at")? > 0,
         is_repeatable: row.flag("is_repeatable")?,
         is_overtaking: matches!(Due::decode(row.integer("due_at")?), Due::AheadOf(_)),
         accepted_at: row.integer("accepted_at")?,
