@@ -67,6 +67,20 @@ def test_a_spent_endpoint_holds_no_deferred_call_to_another_endpoint(rig, with_s
     assert calls.ends(*held) == ["succeeded"] * 5
 
 
+def test_the_deferred_call_that_began_a_hold_notices_its_early_end(rig, with_sqlite):
+    calls = with_sqlite
+    calls.start(LINKEDIN)
+    calls.vendor.script = lambda call: call.answer(*SPENT_DAY) if call.path == "/rest/posts" else call.answer()
+    calls.command("pause")
+    refused, other = calls.defer("/rest/posts"), calls.defer("/rest/images")
+    calls.command("resume")
+    assert calls.ends(other) == ["succeeded"]
+    assert calls.is_paused_by("wait for a permit")
+    calls.respond_with(200)
+    rig.cluster.command("resource", "resume", rig.resource)
+    assert calls.ends(refused) == ["succeeded"]
+
+
 def test_a_large_backlog_notices_the_early_end_of_its_endpoints_hold(rig, with_sqlite):
     calls = with_sqlite
     proxy = calls.start(LINKEDIN)

@@ -201,10 +201,11 @@ impl Store {
         self.writer.write(move |change| change.database.execute(stop, values![queue, hold])).await
     }
 
-    /// Makes all waiting calls of a queue due.
+    /// Makes the waiting calls of a queue due, except those that back off after a failed try.
     pub async fn cancel_delays(&self, queue: QueueId) -> Result<()> {
         let cancel = "UPDATE tollgate_calls SET due_at = 0 WHERE state = {waiting} AND seq IN (SELECT seq FROM tollgate_calls
-            WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND seq > $2 AND due_at > 0 ORDER BY state, seq LIMIT $3) RETURNING seq";
+            WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND seq > $2 AND due_at > 0 AND tries = 0
+            ORDER BY state, seq LIMIT $3) RETURNING seq";
         let mut last_seq = 0;
         loop {
             let rows = self

@@ -38,7 +38,7 @@ pub fn judge_and_record(
     let token_status = report_to_grant(call, &judgement);
     let answer = failed_answer?;
     let mut failure = Failure::new(judgement, Observation::Answered(answer));
-    failure.backs_off_alone = backs_off_alone;
+    failure.backs_off_alone = backs_off_alone && !read::is_wait_shared(&failure.judgement);
     Some((failure, token_status))
 }
 

@@ -5,7 +5,7 @@ use super::*;
 on_both_databases!(
     a_proxy_claims_the_longest_waiting_queues_that_match_its_filter,
     a_released_queue_can_be_claimed_again_once_one_of_its_calls_is_due,
-    cancelling_the_delays_of_a_queue_makes_only_its_calls_due,
+    cancelling_delays_spares_failed_calls_and_other_queues,
     pausing_a_queue_again_for_the_same_problem_keeps_the_start_time,
     the_count_of_finished_calls_is_reset_after_an_idle_minute,
     old_calls_lose_weight_in_the_measured_throughput,
@@ -43,13 +43,15 @@ async fn a_released_queue_can_be_claimed_again_once_one_of_its_calls_is_due(data
     assert_eq!(due_calls(&store, queue, LARGE_PAGE).await, Some(vec![second]));
 }
 
-async fn cancelling_the_delays_of_a_queue_makes_only_its_calls_due(database: &TestDatabase) {
+async fn cancelling_delays_spares_failed_calls_and_other_queues(database: &TestDatabase) {
     let store = database.open().await;
-    let calls = accept_each(&store, [new_call(), new_call(), new_call_for_team("other")]).await;
-    let [first, second, other] = calls;
+    let calls = accept_each(&store, [new_call(), new_call(), new_call(), new_call_for_team("other")]).await;
+    let [first, failed, second, other] = calls;
     claim_due_queues(&store).await;
     for call in calls {
-        begin_attempt(&store, call).await.put_back(60 * SECOND).await.unwrap();
+        let mut attempt = begin_attempt(&store, call).await;
+        attempt.tries = u32::from(call == failed);
+        attempt.put_back(60 * SECOND).await.unwrap();
     }
 
     let queue = queue_of(&store, first).await.id;

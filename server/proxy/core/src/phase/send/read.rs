@@ -220,6 +220,13 @@ fn has_failed(call: &Call, status: StatusCode, judgement: &Judgement, body: Opti
     body.is_some_and(|body| !may_have_model_output(call, judgement, body))
 }
 
+/// Whether the cluster enforces a refusal's wait for other calls too: the vendor says which limit is
+/// exhausted or which calls it refuses, or the wait is the preset's.
+pub fn is_wait_shared(judgement: &Judgement) -> bool {
+    let report = &judgement.report;
+    !report.exhausted.is_empty() || report.scope.is_some() || report.is_default_wait
+}
+
 /// The headers to report to the cluster. Omits a `Retry-After` that this call waits for alone
 /// (`backs_off_alone`), because the cluster would otherwise pause other calls too.
 fn reported_headers<'h>(
@@ -228,11 +235,8 @@ fn reported_headers<'h>(
     headers: &'h HeaderMap,
 ) -> Cow<'h, HeaderMap> {
     let report = &judgement.report;
-    // The wait concerns other calls too if the vendor says which limit is exhausted, or which calls it
-    // refuses.
-    let names_other_calls = !report.exhausted.is_empty() || report.scope.is_some();
     let mut headers = Cow::Borrowed(headers);
-    if backs_off_alone && report.limited && report.retry_after.is_some() && !names_other_calls {
+    if backs_off_alone && report.limited && report.retry_after.is_some() && !is_wait_shared(judgement) {
         headers.to_mut().remove(header::RETRY_AFTER);
     }
     headers
