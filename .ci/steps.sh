@@ -262,8 +262,12 @@ conformance() { ADAPTER=$1 cargo test --workspace --test conformance; }
 python_client() {
   export TOLLGATE=$binary
   client/python/run-tests
-  PYTHONPATH=$PWD/tests "$(client_python)" -m pytest -q -p no:cacheprovider tools/bench/scripts
   conformance "$(client_python) $adapters/python.py"
+}
+
+# A round of a benchmark lasts for a second, and counts only if a call has ended by then.
+benchmark_scripts() {
+  TOLLGATE=$binary PYTHONPATH=$PWD/tests "$(client_python)" -m pytest -q -p no:cacheprovider tools/bench/scripts
 }
 
 typescript_client() {
