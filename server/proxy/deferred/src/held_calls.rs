@@ -20,7 +20,7 @@ pub fn recheck_delay(waiting: i64) -> Duration {
     DELAY_MIN + DELAY_PER_CALL.mul_f64(waiting.max(0) as f64 * rand::random_range(0.0..2.0))
 }
 
-/// What the task that sends a queue knows about the queue's skipped calls.
+/// Tracks the rechecks of one claimed queue.
 pub struct HeldCalls {
     /// In an overflow queue, one call's permit says nothing about the calls of other subjects.
     is_overflow_queue: bool,

@@ -201,7 +201,7 @@ impl Store {
         self.writer.write(move |change| change.database.execute(stop, values![queue, hold])).await
     }
 
-    /// Makes the waiting calls of a queue due, except those that back off after a failed try.
+    /// Cancels the delay of each waiting call in a queue. A call that has failed a try keeps its delay.
     pub async fn cancel_delays(&self, queue: QueueId) -> Result<()> {
         let cancel = "UPDATE tollgate_calls SET due_at = 0 WHERE state = {waiting} AND seq IN (SELECT seq FROM tollgate_calls
             WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND seq > $2 AND due_at > 0 AND tries = 0
