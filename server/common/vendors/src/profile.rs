@@ -141,6 +141,9 @@ pub struct RefusalPattern {
     /// How long to wait if the response does not say.
     #[serde(rename = "default_wait_seconds", serialize_with = "show::seconds")]
     pub default_wait: Option<Duration>,
+    /// A default wait that holds only the refused endpoint or subject, and no call in shadow mode.
+    #[serde(rename = "guessed_wait_seconds", serialize_with = "show::seconds")]
+    pub guessed_wait: Option<Duration>,
     /// The refusal applies to calls that share their key and these labels with the refused call. `None`: the
     /// resource's limits decide the scope.
     #[serde(rename = "concerns", serialize_with = "show::call_labels")]
@@ -193,11 +196,11 @@ impl Profile {
         self.headers.iter().map(|rule| &rule.name).chain(conditions.map(|condition| &condition.header))
     }
 
-    /// Whether a refusal without a time can hold one endpoint for a default wait, while the other endpoints
+    /// Whether a refusal without a time can hold one endpoint for a guessed wait, while the other endpoints
     /// work.
     pub fn holds_single_endpoints(&self) -> bool {
         self.refusal_patterns.iter().any(|refusal| {
-            refusal.default_wait.is_some() && refusal.scope.as_deref() == Some(&[CallLabel::Operation])
+            refusal.guessed_wait.is_some() && refusal.scope.as_deref() == Some(&[CallLabel::Operation])
         })
     }
 
@@ -230,6 +233,7 @@ impl RefusalPattern {
             time_follows: None,
             wait: None,
             default_wait: None,
+            guessed_wait: None,
             scope: None,
             is_not_performed: false,
         }

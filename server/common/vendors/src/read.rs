@@ -191,15 +191,17 @@ impl Profile {
         self.set_wait(&patterns, report);
     }
 
-    /// Sets the stated wait, or else the time until the reset, or else the patterns' default. It is never
-    /// below the patterns' minimum.
+    /// Sets the stated wait, or else the time until the reset, or else the patterns' default or guess. It is
+    /// never below the patterns' minimum.
     fn set_wait(&self, patterns: &[&RefusalPattern], report: &mut Report) {
         let stated_wait = report.retry_after.filter(|wait| !wait.is_zero()).or(self.time_until_reset(report));
         let default_wait = patterns.iter().filter_map(|pattern| pattern.default_wait).max();
+        let guessed_wait = patterns.iter().filter_map(|pattern| pattern.guessed_wait).max();
         let minimum_wait = patterns.iter().filter_map(|pattern| pattern.wait).max();
-        report.is_default_wait = default_wait.is_some() && stated_wait.or(minimum_wait).is_none();
+        let known_wait = stated_wait.or(default_wait);
+        report.is_guessed_wait = guessed_wait.is_some() && known_wait.or(minimum_wait).is_none();
         // A stated wait of zero applies only if nothing else gives a wait.
-        report.retry_after = stated_wait.or(default_wait).or(report.retry_after).max(minimum_wait);
+        report.retry_after = known_wait.or(guessed_wait).or(report.retry_after).max(minimum_wait);
     }
 
     /// The time until the last exhausted window resets, or else the reset that the vendor has stated without

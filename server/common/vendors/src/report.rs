@@ -42,8 +42,8 @@ pub struct Report {
     /// The limit of the call's operation has room, so the operation in `scope` stands for the call's
     /// endpoint.
     pub is_endpoint_only: bool,
-    /// `retry_after` is the preset's `default_wait`, because the response states no time.
-    pub is_default_wait: bool,
+    /// `retry_after` is the preset's `guessed_wait`, because the response states no time.
+    pub is_guessed_wait: bool,
     /// The limit that standard headers state.
     pub advertised_limit: Option<AdvertisedLimit>,
     /// The cause of an error that is not a refusal, if it is known.

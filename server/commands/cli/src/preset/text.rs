@@ -184,7 +184,8 @@ fn codes(refusal: &RefusalPattern) -> String {
 
 fn waits(refusal: &RefusalPattern) -> String {
     let at_least = refusal.wait.map(human);
-    let default = refusal.default_wait.map(|wait| format!("{} if not said", human(wait)));
+    let default =
+        refusal.default_wait.or(refusal.guessed_wait).map(|wait| format!("{} if not said", human(wait)));
     at_least.into_iter().chain(default).collect::<Vec<_>>().join(", ")
 }
 

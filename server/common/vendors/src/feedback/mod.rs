@@ -203,7 +203,7 @@ fn vendor_answer(parsed: &ParsedResponse, status: u32, jitter: u64) -> VendorAns
         ReportedLimit { limit: limit.clone(), amount: figures.limit, remaining: figures.remaining }
     });
     let wait = wait.map(|wait| with_jitter(wait, jitter));
-    let is_guess = report.is_default_wait && report.scope.as_ref().is_some_and(|labels| !labels.is_empty());
+    let is_guess = report.is_guessed_wait && report.scope.as_ref().is_some_and(|labels| !labels.is_empty());
     VendorAnswer {
         wait: if is_guess { None } else { wait },
         guessed_wait: if is_guess { wait } else { None },

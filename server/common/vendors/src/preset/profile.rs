@@ -268,6 +268,7 @@ fn refusal_pattern<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) ->
         time_follows: reader.text(&mut section, "time_follows"),
         wait: reader.duration(&mut section, "wait"),
         default_wait: reader.duration(&mut section, "default_wait"),
+        guessed_wait: reader.duration(&mut section, "guessed_wait"),
         scope: concerned_labels(reader, &mut section),
         is_not_performed: reader.boolean(&mut section, "not_performed").unwrap_or(false),
     };

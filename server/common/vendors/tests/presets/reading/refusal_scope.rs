@@ -106,6 +106,21 @@ fn a_members_spent_day_holds_no_call_in_shadow_or_without_a_subject() {
 }
 
 #[test]
+fn a_default_wait_holds_its_operation_in_shadow_too() {
+    let body =
+        r#"{"success": false, "errors": [{"code": "1029", "message": "Export daily quota exceeded"}]}"#;
+    for definition in ["preset = 'marketo'", "preset = 'marketo'\nshadow = true"] {
+        TestLimiter::new(Presets::embedded(), definition)
+            .report_refusal("export/enqueue#POST /leads", &vendor_response(200, &[], body))
+            .advance_secs(599)
+            .assert_denies(&["export/enqueue#POST /leads", "export/enqueue#POST /activities"])
+            .assert_grants(&["import", "#GET /leads"])
+            .advance_secs(1)
+            .assert_grants(&["export/enqueue#POST /leads"]);
+    }
+}
+
+#[test]
 fn maintenance_and_app_wide_limits_pause_every_user() {
     for plan in ["outreach", "microsoft-graph:outlook"] {
         let maintenance = vendor_response(503, &[RETRY_IN_40S, ("X-RateLimit-Remaining", "0")], "");

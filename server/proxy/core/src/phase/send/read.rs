@@ -221,10 +221,10 @@ fn has_failed(call: &Call, status: StatusCode, judgement: &Judgement, body: Opti
 }
 
 /// Whether the cluster enforces a refusal's wait for other calls too: the vendor says which limit is
-/// exhausted or which calls it refuses, or the wait is the preset's.
+/// exhausted or which calls it refuses.
 pub fn is_wait_shared(judgement: &Judgement) -> bool {
     let report = &judgement.report;
-    !report.exhausted.is_empty() || report.scope.is_some() || report.is_default_wait
+    !report.exhausted.is_empty() || report.scope.is_some()
 }
 
 /// The headers to report to the cluster. Omits a `Retry-After` that this call waits for alone
