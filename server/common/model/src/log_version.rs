@@ -323,7 +323,7 @@ impl LogVersion {
     pub const RESETS_STATE_USE: LogVersion = LogVersion(9);
     /// A reset ends a proxy's pause for a spent balance, and such a pause replaces no operator's pause.
     pub const RESETS_END_BALANCE_PAUSES: LogVersion = LogVersion(9);
-    /// A preset's default wait for some calls holds only the refused endpoint or subject, and never the whole
+    /// A preset's guessed wait for some calls holds only the refused endpoint or subject, and never the whole
     /// key.
     pub const DEFAULT_WAITS_STAY_NARROW: LogVersion = LogVersion(9);
 }

@@ -141,7 +141,8 @@ pub struct RefusalPattern {
     /// How long to wait if the response does not say.
     #[serde(rename = "default_wait_seconds", serialize_with = "show::seconds")]
     pub default_wait: Option<Duration>,
-    /// A default wait that holds only the refused endpoint or subject, and no call in shadow mode.
+    /// A default wait that the limiter treats as a guess, if `scope` has a label and no other wait applies.
+    /// It then holds no call in shadow mode, or if the call lacks that label.
     #[serde(rename = "guessed_wait_seconds", serialize_with = "show::seconds")]
     pub guessed_wait: Option<Duration>,
     /// The refusal applies to calls that share their key and these labels with the refused call. `None`: the

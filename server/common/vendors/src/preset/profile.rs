@@ -18,7 +18,7 @@
 //! code = "REQUEST_LIMIT_EXCEEDED"
 //! limit = "daily"
 //! wait = "2s"                      # the documented minimum wait
-//! default_wait = "1m"              # the wait if the response states none
+//! default_wait = "1m"              # the wait if the response states none; see also `guessed_wait`
 //!
 //! [[limited]]
 //! status = 429
