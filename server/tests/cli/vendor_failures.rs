@@ -120,7 +120,8 @@ fn an_open_circuit_is_shown_until_the_resource_is_resumed() {
     let list = while_green_is_paced(&cluster, || cluster.resource_list_rows());
     assert!(list[0].starts_with("test/vendor"), "{list:?}");
     assert!(list[0].contains("circuit open") && list[0].contains("(1 of 2 keys), paced"), "{list:?}");
-    assert!(list[1].starts_with("hubspot/acme") && list[1].contains("  ok  "), "{list:?}");
+    // The state of `hubspot/acme` depends on the hour, because one of its budgets has a schedule.
+    assert!(list[2].starts_with("salesforce/acme") && list[2].contains("  ok  "), "{list:?}");
     eventually("one node logs that the circuit opened", || {
         cluster.nodes_that_logged("a circuit has opened") == 1
     });
