@@ -56,7 +56,7 @@ def test_the_base_url_names_the_subject_so_a_new_token_gets_no_new_quota(rig):
 
     assert "a refreshed token gets a new quota" not in proxy.log.read_text()
     assert [proxy.call("/me", authorization=f"Bearer {token}").status for token in "ab"] == [200, 200]
-    assert proxy.log.read_text().count("a refreshed token gets a new quota") == 1
+    assert eventually(lambda: proxy.log.read_text().count("a refreshed token gets a new quota") == 1)
 
 
 class ForwardProxy(BaseHTTPRequestHandler):

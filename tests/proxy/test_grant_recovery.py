@@ -32,7 +32,8 @@ def test_the_store_paused_flag_blocks_token_refreshes_until_an_operator_resumes_
     crm.add_file("a")
     assert account(start(crm, calls), "a") == "a"
     assert calls.proxy.stop() == 0
-    assert "holds all refreshes" in start(crm, calls, "--store-paused").log.read_text()
+    paused = start(crm, calls, "--store-paused")
+    assert eventually(lambda: "holds all refreshes" in paused.log.read_text())
     assert calls.proxy.stop() == 0
     proxy = start(crm, calls)
     assert account(proxy, "a") == "a"

@@ -95,7 +95,7 @@ def test_new_callers_wait_for_file_descriptors(rig):
     for _ in range(110):
         callers.append(proxy.send("/slow"))
         assert eventually(lambda: len(rig.vendor.calls) == len(callers) or "ulimit -n" in proxy.log.read_text())
-    assert "new connections wait" in proxy.log.read_text()
+    assert eventually(lambda: "new connections wait" in proxy.log.read_text())
     rig.vendor.gate.set()
     responses = [caller.getresponse() for caller in callers]
     assert [response.status for response in responses] == [200] * 110

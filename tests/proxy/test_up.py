@@ -121,7 +121,7 @@ def test_a_misspelt_upstream_gets_a_warning(rig, machine):
     file = machine.directory / "vendors.toml"
     file.write_text('[[resource]]\nname = "hubspot/acme"\nlimits = "2/s"')
     with machine.up(file, f"hubspot/acm={rig.vendor.origin}"):
-        assert "does not use the limits of hubspot/acme" in machine.log.read_text()
+        assert eventually(lambda: "does not use the limits of hubspot/acme" in machine.log.read_text())
 
 
 def test_the_node_grows_to_three_with_its_data(rig, machine):

@@ -147,8 +147,8 @@ def test_frequent_calls_are_all_counted_though_they_share_permits(rig):
         assert len(remaining) < 400
     # A share of a permit that expires before its call is sent stays spent.
     assert len(rig.vendor.calls) == 480
-    expired = proxy.log.read_text().count("a share of a permit was not used")
-    assert rig.has_used("calls", 480 + expired)
+    expired = "a share of a permit was not used"
+    assert eventually(lambda: rig.cluster.used(rig.resource)["calls"] == 480 + proxy.log.read_text().count(expired))
     rig.cluster.command("resource", "pause", rig.resource)
     assert eventually(lambda: proxy.call().headers["tollgate-error"] == "PAUSED")
 

@@ -378,7 +378,9 @@ fn wiped_nodes_that_have_contacted_an_existing_cluster_do_not_bootstrap_a_new_cl
     machines.start(1, &args);
     machines.wait_until_not_ready(0, &format!("it waits for {}", peers[2]));
     machines.wait_for_probe(0, "/livez", 200, "alive");
-    assert!(machines.log(0).contains(&format!("it waits for {}", peers[2])));
+    eventually("the log names the missing peer", || {
+        machines.log(0).contains(&format!("it waits for {}", peers[2]))
+    });
     machines.start(2, &args);
     machines.wait_for_voters(&[1, 2, 3]);
     let has_confirmed = fs::exists(machines.path("home-2/.local/share/tollgate/confirmed"));

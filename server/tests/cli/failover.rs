@@ -88,11 +88,9 @@ fn the_logs_name_the_leader_before_and_after_a_handover() {
     let cluster = Cluster::start();
 
     let leader = cluster.leader();
-    assert!(
-        cluster.node_log(leader).contains(&format!("this node ({leader}) leads since term")),
-        "{}",
-        cluster.node_log(leader)
-    );
+    eventually("the leader has logged its election", || {
+        cluster.node_log(leader).contains(&format!("this node ({leader}) leads since term"))
+    });
 
     // On SIGTERM, the leader hands over before it exits.
     kill(cluster.node_pid(leader), Signal::SIGTERM).unwrap();

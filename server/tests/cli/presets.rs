@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, CommandOutput, exit, run_to_exit, tollgate_command};
+use crate::harness::{Cluster, CommandOutput, eventually, exit, run_to_exit, tollgate_command};
 
 /// Runs `tollgate preset`, which needs no cluster.
 fn run_preset_command(args: &[&str]) -> CommandOutput {
@@ -138,8 +138,10 @@ fn nodes_load_custom_presets() {
     cluster.run_cli(&apply).assert_succeeds_with("created acme/one");
     cluster.run_cli(&["resource", "get", "acme/one"]).assert_succeeds_with("vendor = \"acme\"");
     for node in 1..=3 {
-        let log = cluster.node_log(node);
-        assert!(log.contains("a preset is read from a file") && log.contains("acme"), "{log}");
+        eventually("the node has logged the preset", || {
+            let log = cluster.node_log(node);
+            log.contains("a preset is read from a file") && log.contains("acme")
+        });
     }
 
     // The output of `get` can be applied without the preset file.

@@ -165,13 +165,10 @@ fn a_trace_has_spans_for_the_permit_request_the_queue_wait_and_the_vendor_call()
 
     assert_eq!(call.status.as_ref().map(|status| status.code), Some(OTLP_STATUS_ERROR));
 
-    // The log line about the 429 has the trace id.
-    let log = node.log();
-    let line = log
-        .lines()
-        .find(|line| line.contains("a vendor says to wait"))
-        .unwrap_or_else(|| panic!("the 429 is not logged: {log}"));
-    assert!(line.contains(&format!("{TRACE_ID:032x}")), "{line}");
+    eventually("the 429 is logged with the trace id", || {
+        let trace_id = format!("{TRACE_ID:032x}");
+        node.log().lines().any(|line| line.contains("a vendor says to wait") && line.contains(&trace_id))
+    });
 }
 
 #[test]

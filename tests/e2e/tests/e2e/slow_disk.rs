@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tollgate_harness::samples::unlimited_resource;
 use tollgate_harness::{Processes, WAIT_TIMEOUT};
 
@@ -19,6 +19,10 @@ async fn a_leader_with_a_hung_disk_transfers_leadership_and_logs_the_reason() {
     let _permit = granted.expect("a reply without the slow disk").expect("a permit");
 
     assert_ne!(nodes.leader().await, old_leader);
-    let log = nodes.log(old_leader);
-    assert!(log.contains("leadership is handed over, because the disk is slow"), "{log}");
+    let logged = async {
+        while !nodes.log(old_leader).contains("leadership is handed over, because the disk is slow") {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(timeout(WAIT_TIMEOUT, logged).await.is_ok(), "{}", nodes.log(old_leader));
 }
