@@ -328,6 +328,12 @@ impl LogVersion {
     pub const DEFAULT_WAITS_STAY_NARROW: LogVersion = LogVersion(9);
 }
 
+/// The changes of version 10.
+impl LogVersion {
+    /// After wall time has stepped back, a window keeps its use if a corrected clock reaches it again.
+    pub const CORRECTED_CLOCKS_KEEP_USE: LogVersion = LogVersion(10);
+}
+
 impl Default for LogVersion {
     fn default() -> LogVersion {
         LogVersion::FIRST
