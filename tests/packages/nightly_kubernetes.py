@@ -15,7 +15,7 @@ from processes import answers_200, run, running, wait_until
 from release import ROOT
 
 # The commits of the releases that have a chart.
-RELEASES = ["ed3f3ec", "0377877", "b25c666", "fc28b69", "de00ef4", "eb96e04"]
+RELEASES = ["ed3f3ec", "0377877", "b25c666", "fc28b69", "de00ef4", "eb96e04", "515f327"]
 PORT = 23443
 ETCD = "http://127.0.0.1:23379"
 # The server lacks the Prometheus Operator's kinds. test_chart.py checks those objects.

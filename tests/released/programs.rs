@@ -71,6 +71,8 @@ mod everything_0_6;
 mod everything_0_7;
 #[path = "0.8.0/examples/everything.rs"]
 mod everything_0_8;
+#[path = "0.9.0/examples/everything.rs"]
+mod everything_0_9;
 #[path = "0.1.0/examples/import.rs"]
 mod import_0_1;
 #[path = "0.1.0/examples/lease.rs"]

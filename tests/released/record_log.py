@@ -171,7 +171,7 @@ def record(directory: Path, archive: Path) -> None:
         (directory / "digests.txt").write_text(drive(address))
     with tarfile.open(archive, "w:xz") as tar:
         for name in "data", "digests.txt":
-            tar.add(directory / name, name, filter=lambda entry: entry.replace(uid=0, gid=0, uname="", gname=""))
+            tar.add(directory / name, name, filter=lambda entry: entry.replace(uid=0, gid=0, uname="", gname="", deep=False))
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from surface import FILES, PROJECT, released, surface
 FILES_0_3 = RELEASED / "0.3.0" / "files"
 FILES_0_4 = RELEASED / "0.4.0" / "files"
 PRESET = FILES_0_3 / "preset.toml"
-LATER_PRESETS = [RELEASED / version / "files/preset.toml" for version in ("0.4.0", "0.5.0", "0.6.0")]
+LATER_PRESETS = [RELEASED / version / "files/preset.toml" for version in ("0.4.0", "0.5.0", "0.6.0", "0.9.0")]
 # tests/packages/run installs it in target/.
 HELM = shutil.which("helm") or shutil.which(PROJECT / "target/tools/bin/helm")
 
