@@ -20,7 +20,9 @@
 //!
 //! **When wall time steps back**, a counter's window may lie in the future. The counter goes on counting
 //! there for one period of cluster time (`wall_step.rs`). Then it moves to the window of that moment, with
-//! its use.
+//! its use, unless the wall time has reached the counter's window again. A clock that is corrected while the
+//! nodes are down looks like time that has passed. So a counter that stays idle keeps its use from a fast
+//! clock until that window really comes.
 
 use minicbor::{Decode, Encode};
 
@@ -54,6 +56,10 @@ pub struct CalendarWindowCounter {
     /// time.
     #[n(5)]
     moves_at: Option<ClusterTime>,
+    /// With `moves_at`: the counter stays in its window once the wall time has reached that window. Steps of
+    /// log version 9 did not set this.
+    #[cbor(n(6), default, skip_if = "std::ops::Not::not")]
+    stays_if_reached: bool,
 }
 
 /// A placeholder for a window's usage when the real figure is lost. It exceeds any limit's amount, so the
@@ -112,7 +118,15 @@ impl CalendarWindowCounter {
         let (start, end) = window_at(params.window, params.vendor_earliest(now.wall));
         let next_used = if params.vendor_latest(now.wall) >= end { used } else { 0 };
         let (_, next_end) = window_at(params.window, end);
-        CalendarWindowCounter { start, end, next_end, used, next_used, moves_at: None }
+        CalendarWindowCounter {
+            start,
+            end,
+            next_end,
+            used,
+            next_used,
+            moves_at: None,
+            stays_if_reached: false,
+        }
     }
 
     /// The end of the last window in which a call that is granted now would be counted.
@@ -141,7 +155,7 @@ impl CalendarWindowCounter {
 
     /// The counter after the wall time has stepped back.
     pub(super) fn after_step_back(self, params: Params<'_>, step: WallStep) -> Self {
-        let WallStep { before, after: now } = step;
+        let WallStep { before, after: now, keeps_reached_windows } = step;
         // A clock that is behind by less than a period must not reopen an idle counter's earlier window.
         // After a longer step, such a counter keeps its window, which has the true use if the clock was fast.
         let is_short_step = before.wall.0.abs_diff(now.wall.0) < params.window.period.0;
@@ -150,6 +164,7 @@ impl CalendarWindowCounter {
         let lies_in_future = params.vendor_earliest(now.wall) < counter.start;
         CalendarWindowCounter {
             moves_at: lies_in_future.then_some(now.cluster + params.window.period),
+            stays_if_reached: lies_in_future && keeps_reached_windows,
             ..counter
         }
     }
@@ -168,10 +183,12 @@ impl CalendarWindowCounter {
     fn moved(self, params: Params<'_>, now: Stamp) -> Self {
         let Some(moves_at) = self.moves_at else { return self };
         let then = now.after(moves_at.since(now.cluster)).before(now.cluster.since(moves_at));
-        if params.vendor_earliest(then.wall) < self.start {
+        // A clock that was corrected forwards may have reached the window again.
+        let reached = if self.stays_if_reached { then.wall.max(now.wall) } else { then.wall };
+        if params.vendor_earliest(reached) < self.start {
             Self::with_use(self.used, params, then)
         } else {
-            CalendarWindowCounter { moves_at: None, ..self }
+            CalendarWindowCounter { moves_at: None, stays_if_reached: false, ..self }
         }
     }
 
@@ -198,7 +215,15 @@ impl CalendarWindowCounter {
         } else {
             let (start, end) = window_at(params.window, vendor_earliest);
             let (_, next_end) = window_at(params.window, end);
-            CalendarWindowCounter { start, end, next_end, used: 0, next_used: 0, moves_at: None }
+            CalendarWindowCounter {
+                start,
+                end,
+                next_end,
+                used: 0,
+                next_used: 0,
+                moves_at: None,
+                stays_if_reached: false,
+            }
         }
     }
 
@@ -233,6 +258,7 @@ impl CalendarWindowCounter {
             used,
             next_used: advanced.used,
             moves_at: None,
+            stays_if_reached: false,
         }
     }
 
@@ -251,6 +277,7 @@ impl CalendarWindowCounter {
             used: self.next_used,
             next_used: 0,
             moves_at: None,
+            stays_if_reached: false,
         }
     }
 

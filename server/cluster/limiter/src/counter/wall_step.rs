@@ -16,6 +16,9 @@ pub(crate) struct WallStep {
     pub before: Stamp,
     #[n(1)]
     pub after: Stamp,
+    /// Whether the step was applied with `LogVersion::CORRECTED_CLOCKS_KEEP_USE`.
+    #[cbor(n(2), default, skip_if = "std::ops::Not::not")]
+    pub keeps_reached_windows: bool,
 }
 
 impl WallStep {

@@ -200,6 +200,8 @@ scripts! {
     settlement_corrects_the_cost
     shadow_limit_reports_and_never_denies
     wall_time_steps_back_without_creating_quota
+    a_clock_that_a_restart_corrects_creates_no_quota
+    a_clock_that_a_restart_corrected_created_quota_in_log_version_9
     shadow_limits_ignore_keys_and_subjects_under_rules_8
     shadow_limits_predict_keys_and_invalid_requests
     a_permit_gets_the_smallest_free_slot_and_a_higher_generation
