@@ -1,6 +1,7 @@
 """When a deferred update that only sets fields is no longer repeated."""
 
 import json
+from collections import Counter
 
 import pytest
 
@@ -15,6 +16,19 @@ def test_an_update_that_times_out_alone_uses_up_its_tries(calls, responds):
     calls.vendor.script = lambda call: call.answer(b"{}", 504) if responds else setattr(call, "close_connection", True)
     assert calls.ends(calls.defer(f"{CONTACTS}/7", "PATCH")) == ["unknown"]
     assert len(calls.vendor.calls) == 6
+
+
+def test_updates_that_time_out_in_several_queues_outlast_their_tries(calls):
+    calls.start(HUBSPOT)
+    attempts = Counter()
+
+    def script(call):
+        attempts[call.path] += 1
+        call.answer(b"{}", 504 if attempts[call.path] <= 6 else 200)
+
+    calls.vendor.script = script
+    updates = [calls.defer(f"{CONTACTS}/{n}", "PATCH", tollgate_consumer=f"app{n}") for n in range(2)]
+    assert calls.ends(*updates) == ["succeeded"] * 2
 
 
 def fail_first_call_at_gate(vendor, response=b"{}"):

@@ -85,6 +85,7 @@ impl Replayer {
             is_overflow_queue: self.is_overflow_queue,
             waiting_calls: self.waiting_calls,
             history: &self.history,
+            histories: &self.deferred.histories,
             is_probe: self.is_probe,
             problem_age: self.problem_age,
         }

@@ -5,10 +5,13 @@
 //! failures, lets [consequence](crate::consequence) choose the action, and computes the delays.
 
 use std::{
+    collections::HashMap,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
     time::Duration,
 };
 
+use http::uri::Authority;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tollgate_client::Retries;
@@ -58,6 +61,8 @@ pub struct RetryPolicy<'a> {
     /// The number of waiting calls when the queue was claimed. Calls behind an earlier write do not count.
     pub waiting_calls: i64,
     pub history: &'a Mutex<QueueHistory>,
+    /// The histories of all queues that this proxy has recently sent.
+    pub histories: &'a Mutex<HashMap<QueueId, Arc<Mutex<QueueHistory>>>>,
     /// Whether the call was sent to test if a failing queue works again.
     pub is_probe: bool,
     /// How long the queue has had its current problem.
@@ -136,9 +141,12 @@ impl ClassifiedAttempt<'_> {
 
     /// Whether an update that only sets fields has got 504 or no response.
     fn is_timed_out_update(&self) -> bool {
-        self.call.is_field_update()
-            && self.judgement.verdict.performed == Performed::Unknown
-            && matches!(self.answer, Ok(504) | Err(_))
+        self.call.is_field_update() && self.is_timeout()
+    }
+
+    /// Whether the call has reached the vendor, and got 504 or no response.
+    fn is_timeout(&self) -> bool {
+        self.judgement.verdict.performed == Performed::Unknown && matches!(self.answer, Ok(504) | Err(_))
     }
 
     /// The backoff of a call that uses no tries, after this many earlier attempts.
@@ -223,7 +231,7 @@ impl RetryPolicy<'_> {
         // Only a failure that other calls may share has a scope, which says whether they do.
         let mut scope = None;
         if facts.may_affect_all_calls() {
-            scope = Some(self.record_failure(classified, &facts).await);
+            scope = Some(self.record_failure(classified, &facts, journal.sent_at).await);
         }
         if facts.uses_a_try(scope) {
             journal.attempt.tries += 1;
@@ -271,7 +279,18 @@ impl RetryPolicy<'_> {
     }
 
     /// Adds a failed attempt to the queue's history, and returns which calls the failure affects.
-    async fn record_failure(&self, classified: &ClassifiedAttempt<'_>, facts: &AttemptFacts) -> FailureScope {
+    async fn record_failure(
+        &self,
+        classified: &ClassifiedAttempt<'_>,
+        facts: &AttemptFacts,
+        sent_at: Option<Instant>,
+    ) -> FailureScope {
+        let host = classified.call.instance.origin.authority();
+        if classified.is_timeout() {
+            self.history.lock().record_timeout(host, Instant::now());
+        }
+        let is_lone_timeout = classified.is_timed_out_update()
+            && !sent_at.is_some_and(|sent_at| self.do_other_queues_time_out(host, sent_at));
         let mut attempt = FailedAttempt {
             id: self.call.id,
             cause: classified.judgement.verdict.cause,
@@ -296,12 +315,20 @@ impl RetryPolicy<'_> {
                 Some((_, State::Blocked)) => UntriedCalls::Blocked,
                 Some(_) => UntriedCalls::Some,
             };
-            if classified.is_timed_out_update() && !others.iter().any(|(id, _)| history.has_failed(*id)) {
+            if is_lone_timeout && !others.iter().any(|(id, _)| history.has_failed(*id)) {
                 let hasher = BuildHasherDefault::<DefaultHasher>::default();
                 attempt.times_out_alone = Some(hasher.hash_one(classified.call.head.target.path()));
             }
         }
         self.history.lock().record_failure(attempt, Instant::now())
+    }
+
+    /// Whether other queues time out at this host too, which shows an outage.
+    fn do_other_queues_time_out(&self, host: &Authority, sent_at: Instant) -> bool {
+        let histories = self.histories.lock();
+        histories
+            .iter()
+            .any(|(queue, history)| *queue != self.queue && history.lock().times_out_at(host, sent_at))
     }
 
     /// Enough of the queue's other unfinished calls to get past all that have failed.
