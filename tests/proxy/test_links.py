@@ -1,5 +1,6 @@
 """SDKs that follow URLs in responses stay on the proxy."""
 
+import io
 import json
 import shutil
 import subprocess
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 from anthropic import Anthropic
 from github import Auth, Github
+from google import genai
 
 from harness import PATIENCE_S
 from rig import ROOMY
@@ -62,3 +64,16 @@ def test_the_url_of_a_resumable_upload_leads_to_the_proxy(rig):
     proxy, path = rig.start(), "/upload/files?upload_id=7"
     rig.vendor.script = lambda call: call.answer(b"", 200, {"X-Goog-Upload-URL": rig.vendor.origin + path})
     assert proxy.call("/upload/files", "POST").headers["x-goog-upload-url"] == f"http://{proxy.address}{proxy.prefix}{path}"
+
+
+def test_geminis_python_sdk_uploads_a_file_although_the_proxy_requires_tokens(rig):
+    proxy, path = rig.start(ROOMY, "", "--require-tokens"), "/upload/v1beta/files?upload_id=7"
+    token = rig.token("app", f"--resource={rig.resource}")
+    headers = {"X-Goog-Upload-URL": rig.vendor.origin + path, "X-Goog-Upload-Status": "final"}
+    rig.vendor.script = lambda call: call.answer(b'{"file": {"name": "files/a"}}', 200, headers)
+    base_url = f"http://{proxy.address}{proxy.prefix}"
+    client = genai.Client(api_key="key", http_options={"base_url": base_url, "headers": {"Tollgate-Token": token}})
+    assert client.files.upload(file=io.BytesIO(b"hello"), config={"mime_type": "text/plain"}).name == "files/a"
+
+    javascript = {"tollgate_token": token, "x_goog_api_client": "google-genai-sdk/1.30.0 gl-node/v22.21.0"}
+    assert proxy.call("/upload/v1beta/files", "POST", **javascript).headers["x-goog-upload-url"] == base_url + path

@@ -7,13 +7,22 @@ use std::{borrow::Cow, sync::Arc};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, uri::Scheme};
 use tollgate_vendors::{preset::Preset, route::Origin};
 
-/// The headers whose whole value is a link. Google's name the URLs of a resumable upload.
-const URL_HEADERS: [&str; 4] =
-    ["location", "content-location", "x-goog-upload-url", "x-goog-upload-control-url"];
+/// The headers in which Google names the URLs of a resumable upload.
+const UPLOAD_HEADERS: [&str; 2] = ["x-goog-upload-url", "x-goog-upload-control-url"];
 
 /// Whether a header can hold links or paths.
 pub fn may_have_links(name: &HeaderName) -> bool {
-    matches!(*name, header::LINK | header::SET_COOKIE) || URL_HEADERS.contains(&name.as_str())
+    matches!(*name, header::LOCATION | header::CONTENT_LOCATION | header::LINK | header::SET_COOKIE)
+        || UPLOAD_HEADERS.contains(&name.as_str())
+}
+
+/// Whether a request comes from Gemini's Python SDK, which sends an upload's bytes without any key or token
+/// (google-genai 3.12.0, read in January 2027).
+pub fn uploads_without_token(request_headers: &HeaderMap) -> bool {
+    ["x-goog-api-client", "user-agent"].into_iter().any(|name| {
+        let client = request_headers.get(name).and_then(|value| value.to_str().ok());
+        client.is_some_and(|client| client.contains("google-genai-sdk/") && client.contains("gl-python/"))
+    })
 }
 
 /// Rewrites the links of one vendor, such as `https://api.example.com/x` into `http://proxy/v/a/x`.
@@ -161,10 +170,12 @@ impl Links {
         self.rebase(self.base_path(), if covers_origin { self.origin.path() } else { path })
     }
 
-    pub fn rewrite_headers(&self, headers: &mut HeaderMap) {
+    pub fn rewrite_headers(&self, headers: &mut HeaderMap, rewrites_uploads: bool) {
         for (name, value) in headers {
+            let is_url = matches!(*name, header::LOCATION | header::CONTENT_LOCATION)
+                || (rewrites_uploads && UPLOAD_HEADERS.contains(&name.as_str()));
             let rewritten = match *name {
-                _ if URL_HEADERS.contains(&name.as_str()) => {
+                _ if is_url => {
                     value.to_str().ok().and_then(|link| self.rewrite_header_url(link)).map(Vec::from)
                 }
                 header::LINK => value.to_str().ok().map(|links| self.rewrite_link_header(links).into()),
