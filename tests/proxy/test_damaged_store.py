@@ -10,6 +10,7 @@ import pytest
 
 from deferring import PATIENT
 from harness import PATIENCE_S, binary, eventually, tollgate
+from importing import Importer, addresses
 from rig import ROOMY
 
 PAGE_BYTES = 4096
@@ -91,6 +92,36 @@ def test_salvaging_saves_the_readable_calls_and_repeats_no_write(with_sqlite, pa
     assert len(calls.run("export", "--state=dead", token=token).stdout.splitlines()) == damaged
     assert calls.ends(calls.defer()) == ["succeeded"]
     assert calls.proxy.watch("/healthz").status == 200
+
+
+@pytest.mark.parametrize("has_erased_calls", [False, True])
+def test_an_import_asks_before_it_repeats_lost_calls(with_sqlite, has_erased_calls):
+    importer, emails = Importer(with_sqlite).start(definition=PATIENT + ROOMY), addresses(160)
+    calls = importer.calls
+    calls.vendor.script = lambda call: call.answer(b"{}", 400 if emails[-1].encode() in call.body and is_new else 200)
+    is_new = True
+    if has_erased_calls:
+        importer.write("email", *emails[:5])
+        importer.run(0, "--key=email")
+        importer.pass_days(2)
+    importer.write("email", *emails)
+    importer.run(1, "--key=email")
+    is_new = False
+    calls.proxy.stop()
+    for results in importer.directory.glob("contacts.results*"):
+        results.unlink()
+    damage(calls.store, "tollgate_calls")
+    [lost] = re.findall(r"calls lost: (\d+)", tollgate("store", "salvage", calls.store))
+    calls.restart()
+    calls.command("resume")
+
+    # Sending the failed row again answers nothing about the lost rows.
+    importer.run(1, "--key=email", "--skip-doubtful")
+    assert f"were lost, so {lost} rows" in importer.run(6, "--key=email")
+    assert len(calls.vendor.calls) == len(emails) + 1
+    importer.run(0, "--key=email", "--yes")
+    importer.write("email", *emails, "new@example.com")
+    assert "1 row sent now" in importer.run(0, "--key=email")
 
 
 def test_a_write_that_was_in_flight_is_not_sent_again_after_salvaging(with_sqlite, rig):

@@ -181,3 +181,16 @@ def test_a_proxy_that_starts_on_a_full_disk_opens_its_store_and_cache_later(rig,
         assert calls.ends(calls.defer("/report", "GET", None)) == ["succeeded"]
         assert eventually(lambda: proxy.sources("/people/paid") == ["cache"])
     assert rig.vendor.paths().count("/people/paid") == 1
+
+
+def test_salvaging_on_a_full_disk_asks_for_room(with_sqlite, disk):
+    with_sqlite.start().stop()
+    for file in Path(with_sqlite.store).parent.glob(Path(with_sqlite.store).name + "*"):
+        shutil.copy(file, disk.filler.parent)
+    disk.fill()
+    salvage = [*disk.enter, binary(), "store", "salvage", disk.path / Path(with_sqlite.store).name]
+    message = subprocess.run(salvage, capture_output=True, text=True, timeout=PATIENCE_S).stderr
+    assert "the disk is full" in message
+    assert "restore" not in message
+    disk.filler.unlink()
+    subprocess.run(salvage, check=True, timeout=PATIENCE_S)

@@ -135,6 +135,8 @@ struct PendingInserts {
     replaced: BTreeMap<CallId, CallId>,
     /// The keys that new calls take from earlier calls, which stay in the store.
     taken_keys: Vec<i64>,
+    /// The imports that store a call under an unknown key, by the family of that call's queue.
+    imports_with_new_keys: BTreeMap<i64, QueueLabels>,
     /// The queue of each chain's first call.
     first_queue_by_chain: BTreeMap<i64, QueueId>,
     /// How many calls each queue has accepted.
@@ -249,6 +251,7 @@ impl PendingInserts {
             keys,
             replaced: BTreeMap::new(),
             taken_keys: Vec::new(),
+            imports_with_new_keys: BTreeMap::new(),
             queues_left_by_family,
             accepted_by_queue,
             first_queue_by_chain: chain_heads
@@ -294,7 +297,9 @@ impl PendingInserts {
     fn reserve_or_refuse(&mut self, call: &SealedCall, change: &Change<'_>) -> Option<Acceptance> {
         let mut failed_call_to_erase = None;
         let mut taken_key = None;
-        match self.keys.find(call.identity) {
+        let earlier = self.keys.find(call.identity);
+        let has_new_key = earlier.is_none();
+        match earlier {
             Some(earlier) if call.takes_key_from == Some(earlier.id) => taken_key = call.identity.key,
             Some(earlier) if call.replaces_failed && earlier.state == State::Failed => {
                 failed_call_to_erase = Some(earlier.id)
@@ -310,6 +315,9 @@ impl PendingInserts {
         let next_id = CallId { seq: self.last_seq + 1, nonce: call.nonce };
         self.replaced.extend(failed_call_to_erase.map(|failed| (failed, next_id)));
         self.taken_keys.extend(taken_key);
+        if has_new_key && call.labels.is_import() {
+            self.imports_with_new_keys.entry(call.family).or_insert_with(|| call.labels.clone());
+        }
         None
     }
 
@@ -372,6 +380,9 @@ impl PendingInserts {
         for key in self.taken_keys {
             reruns::free_key(database, key)?;
         }
+        for labels in self.imports_with_new_keys.values() {
+            imports::reset_expired_key_count(database, labels)?;
+        }
         database.insert(
             "INSERT INTO tollgate_calls (seq, nonce, line, place, chain, idempotency_key, request_hash, is_repeatable, accepted_at,
                 request_bytes, state, callback, receiver, credential, batch, webhook, overwrites)
@@ -405,7 +416,6 @@ fn create_queue(change: &mut Change<'_>, queue: QueueId, call: &SealedCall) -> R
     let QueueLabels { team, upstream, resource, consumer, priority } = &call.labels;
     // A pause that an operator has ordered also applies to new queues. An empty `hold` lets the queue run.
     let hold = if pauses::is_paused(change, &call.labels, call.family)? { "PAUSED" } else { "" };
-    imports::reset_expired_key_count(change, &call.labels)?;
     change.database.execute(
         "INSERT INTO tollgate_lines (id, family, team, upstream, resource, consumer, priority, demand, due_at, hold)
                     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",

@@ -36,7 +36,8 @@ pub struct Import {
     pub labels: QueueLabels,
     /// The calls that the vendor may have performed, and whose keys are kept.
     pub kept: u64,
-    /// The calls whose keys have expired too. The count returns to 0 when the import runs again.
+    /// The calls whose keys have expired too, or were lost in a salvage. The count returns to 0 when the
+    /// import stores a call under an unknown key.
     pub forgotten: u64,
     /// A time by which all erased calls had finished.
     pub active_at: Millis,
@@ -64,7 +65,7 @@ impl Store {
         self.shared.settings.keep_results
     }
 
-    /// The imports that have erased calls.
+    /// The imports that have erased or lost calls. After a salvage, an import can be listed more than once.
     pub async fn imports(&self) -> Result<Vec<Import>> {
         let read = |database: &mut dyn Database, _: &Shared| {
             let rows = database.query(
@@ -91,21 +92,23 @@ impl Store {
     }
 }
 
-/// Called when a queue is created. If the queue belongs to an import, that import is running again, so this
-/// resets its count of expired keys.
-pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &QueueLabels) -> Result<()> {
-    if !labels.is_import() {
-        return Ok(());
-    }
-    let id = id(change.shared, labels);
-    change.database.execute("UPDATE tollgate_imports SET forgotten = 0 WHERE id = $1", values![id])
+/// Called when an import stores a call under an unknown key. Its user has then decided about the rows whose
+/// keys are gone, so the next run need not ask again.
+pub(crate) fn reset_expired_key_count(database: &mut dyn Database, labels: &QueueLabels) -> Result<()> {
+    database.execute(
+        "UPDATE tollgate_imports SET forgotten = 0 WHERE forgotten > 0 AND team = $1 AND resource = $2 AND consumer = $3",
+        values![&labels.team, &labels.resource, &labels.consumer],
+    )
 }
 
-/// Erases an import's idempotency keys and its row in `tollgate_imports`.
+/// Erases an import's idempotency keys and its rows in `tollgate_imports`.
 pub(crate) fn erase(change: &mut Change<'_>, labels: &QueueLabels) -> Result<()> {
     let id = id(change.shared, labels);
     change.database.execute("DELETE FROM tollgate_keys WHERE import_id = $1", values![id])?;
-    change.database.execute("DELETE FROM tollgate_imports WHERE id = $1", values![id])
+    change.database.execute(
+        "DELETE FROM tollgate_imports WHERE team = $1 AND resource = $2 AND consumer = $3",
+        values![&labels.team, &labels.resource, &labels.consumer],
+    )
 }
 
 /// Erases calls that have expired, except those that their import still needs. Returns the erased calls.

@@ -172,7 +172,7 @@ fn question_about_rows(risk: Risk, row_numbers: &[u64], plan: &Plan) -> Question
     let imports = Vec::from_iter(plan.imports.iter().map(String::as_str)).join(" or ");
     let situation = match risk {
         Risk::Unrecognised if plan.has_expired_keys => {
-            format!("The keys of {imports} have expired, so {rows} may have been sent before.")
+            format!("The keys of {imports} have expired or were lost, so {rows} may have been sent before.")
         }
         Risk::Unrecognised => format!(
             "{imports} has handed over {} that this file no longer has. If you have edited rows or changed the \

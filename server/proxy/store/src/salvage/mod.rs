@@ -21,12 +21,15 @@ use self::copy::copy_table;
 use crate::{
     Error, Result,
     schema::{self, MIGRATIONS},
-    sql::{Access, Database, Sqlite, attempt_count, create_and_lock, values},
+    sql::{Access, Database, Sqlite, attempt_count, create_and_lock, free_bytes, values},
 };
 
 /// Selects the tables to copy. The others are derived, or describe the old file and its proxy.
 const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table'
     AND name NOT IN ('tollgate_migrations', 'tollgate_proxies', 'tollgate_identity', 'tollgate_teams')";
+
+/// The room for SQLite's journal and index files, beside the second copy.
+const SPARE_BYTES: u64 = 1 << 20;
 
 /// What [`salvage`] has done.
 #[derive(Debug, Default)]
@@ -64,7 +67,19 @@ pub fn salvage(file: &Path) -> Result<Salvage> {
     });
     // The next run removes any leftovers.
     let _ = fs::remove_dir_all(&workspace);
-    result
+    result.map_err(|error| lack_of_room(&file).unwrap_or(error))
+}
+
+/// The error if the disk has no room for a second copy. SQLite reports a full disk as various other errors.
+fn lack_of_room(file: &Path) -> Option<Error> {
+    let length = |file: &Path| fs::metadata(file).map_or(0, |metadata| metadata.len());
+    let needed = length(file) + length(&with_suffix(file, "-wal")) + SPARE_BYTES;
+    (free_bytes(file) < needed).then(|| {
+        Error::Unavailable(format!(
+            "the disk is full; make room for a second copy ({} MiB), and run the command again",
+            needed.div_ceil(1 << 20)
+        ))
+    })
 }
 
 fn rebuild(file: &Path, rebuilt: &Path, begun_attempts: i64) -> Result<Salvage> {

@@ -21,7 +21,14 @@ const END_CALLS_WITHOUT_QUEUE: &str = "UPDATE tollgate_calls
     SET state = iif({may_have_written}, {unknown}, {failed}), finished_at = $1, expires_at = $2
     WHERE state <= {blocked} AND line NOT IN (SELECT id FROM tollgate_lines)";
 
-const REPAIRS: [&str; 10] = [
+const REPAIRS: [&str; 11] = [
+    // An import's lost calls count as expired keys, so that its next run asks before it sends unknown rows.
+    // The import's own id needs the store's key, so the count gets a second row, with the id of the queue.
+    "INSERT INTO tollgate_imports (id, team, resource, consumer, active_at, kept, forgotten)
+        SELECT id, team, resource, consumer, active_at, 0, waiting + sending + blocked + succeeded + unknown
+            - (SELECT COUNT(*) FROM tollgate_calls WHERE line = tollgate_lines.id AND state NOT IN ({failed}, {cancelled})) AS lost
+        FROM tollgate_lines WHERE consumer GLOB 'import/*' AND lost > 0
+        ON CONFLICT (id) DO UPDATE SET forgotten = forgotten + excluded.forgotten",
     // Calls without a queue get a stand-in, so that an operator can export them. No token has its team.
     "UPDATE tollgate_calls SET line = 1 WHERE line NOT IN (SELECT id FROM tollgate_lines)",
     "INSERT OR IGNORE INTO tollgate_lines (id, family, team, upstream, resource, consumer, priority, demand)

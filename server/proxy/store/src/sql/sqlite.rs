@@ -91,9 +91,9 @@ impl Sqlite {
         Ok(())
     }
 
-    /// The free bytes on the database's disk. `u64::MAX` if the file system does not report them.
+    /// The free bytes on the database's disk.
     pub fn free_bytes(&self) -> u64 {
-        rustix::fs::statvfs(&self.file).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        free_bytes(&self.file)
     }
 
     /// The connection, for statements that are built at run time.
@@ -181,6 +181,11 @@ pub(crate) fn create_and_lock(file: &Path) -> Result<File> {
             Err(Error::Misconfigured(format!("cannot lock the file: {error}")))
         }
     }
+}
+
+/// The free bytes on a file's disk. `u64::MAX` if the file system does not report them.
+pub(crate) fn free_bytes(file: &Path) -> u64 {
+    rustix::fs::statvfs(file).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// The number of attempts that a lock file has recorded.
