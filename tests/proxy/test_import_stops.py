@@ -69,6 +69,22 @@ def test_partial_results_do_not_destroy_a_named_file(importer: Importer) -> None
     assert importer.read("found.earlier.csv") == [{"email": "old@x"}]
 
 
+@pytest.mark.parametrize("is_backup_edited", [False, True])
+def test_complete_results_leave_no_backup_of_a_named_file(importer: Importer, is_backup_edited: bool) -> None:
+    importer.write("email", "old@x", name="found.csv")
+    process = run_out_of_quota(importer, "--results=found.csv")
+    assert process.stderr
+    assert any("will still be sent" in line for line in process.stderr)
+    backup = importer.directory / "found.earlier.csv"
+    assert backup.exists()
+    if is_backup_edited:
+        importer.write("email", "edited@x", name="found.earlier.csv")
+    importer.calls.rig.cluster.define(importer.calls.rig.resource, PATIENT + window("daily", 100, "24h"))
+    ends_with(0, process)
+    assert states(importer, "found.csv") == {"succeeded": 5}
+    assert backup.exists() == is_backup_edited
+
+
 @pytest.mark.parametrize(("sent", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)])
 def test_a_signal_writes_results_from_which_a_second_run_continues(importer: Importer, sent: int, code: int) -> None:
     calls = importer.start().calls

@@ -36,6 +36,8 @@ pub struct ResultsFile {
     keeps_earlier_run: bool,
     /// The modification time of the file that this run has published last.
     published_at: Option<SystemTime>,
+    /// The backup that only this run's partial results have caused, and its modification time.
+    interim_backup: Option<(PathBuf, SystemTime)>,
 }
 
 /// Warns if `--results` names a workbook, which a spreadsheet program would refuse to open.
@@ -73,6 +75,7 @@ impl ResultsFile {
             backup_base,
             keeps_earlier_run,
             published_at: None,
+            interim_backup: None,
         };
 
         file.check_writable().map_err(|error| {
@@ -110,6 +113,33 @@ impl ResultsFile {
         self.rename_draft(lacks_results).map_err(|error| Failure::new(cannot_write(&self.path, &error)))
     }
 
+    /// Like `publish`, for the results so far. They never destroy an earlier run's file, which may be
+    /// complete.
+    pub fn publish_partial(&mut self, lacks_results: bool) -> Result<Option<PathBuf>, Failure> {
+        let is_first = !self.is_published();
+        let kept = self.publish(lacks_results || is_first)?;
+        if is_first
+            && !self.keeps_earlier_run
+            && !lacks_results
+            && let Some(backup) = &kept
+            && let Ok(modified_at) = modified_at(backup)
+        {
+            self.interim_backup = Some((backup.clone(), modified_at));
+        }
+        Ok(kept)
+    }
+
+    /// Deletes the backup that only the partial results have caused, unless another program has changed it.
+    /// Returns its path if it is gone.
+    pub fn delete_interim_backup(&mut self) -> Option<PathBuf> {
+        let (backup, kept_at) = self.interim_backup.take()?;
+        if modified_at(&backup).ok()? != kept_at {
+            return None;
+        }
+        fs::remove_file(&backup).ok()?;
+        Some(backup)
+    }
+
     fn rename_draft(&mut self, lacks_results: bool) -> io::Result<Option<PathBuf>> {
         let mut kept = None;
         if self.path.exists() && self.needs_backup(lacks_results)? && !are_equal(&self.path, &self.draft)? {
@@ -120,7 +150,7 @@ impl ResultsFile {
         if let Some(kept) = &kept {
             fs::rename(&self.path, kept)?;
         }
-        let written_at = self.draft.metadata()?.modified()?;
+        let written_at = modified_at(&self.draft)?;
         fs::rename(&self.draft, &self.path)?;
         self.published_at = Some(written_at);
         Ok(kept)
@@ -130,7 +160,7 @@ impl ResultsFile {
         let Some(published_at) = self.published_at else {
             return Ok(self.keeps_earlier_run || lacks_results);
         };
-        Ok(lacks_results || self.path.metadata()?.modified()? != published_at)
+        Ok(lacks_results || modified_at(&self.path)? != published_at)
     }
 }
 
@@ -178,6 +208,10 @@ fn files_beside(path: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     wanted.map(|entry| entry.path()).filter(|other| other.extension() == path.extension()).collect()
 }
 
+fn modified_at(path: &Path) -> io::Result<SystemTime> {
+    path.metadata()?.modified()
+}
+
 fn stem(path: &Path) -> String {
     path.file_stem().map_or(String::new(), |stem| stem.to_string_lossy().into_owned())
 }
@@ -194,7 +228,7 @@ fn backup_path_of(chosen_path: &Path, number: u32) -> PathBuf {
 fn newest_except_input(mut paths: Vec<PathBuf>, args: &Args) -> Vec<PathBuf> {
     let input = args.file.canonicalize().ok();
     paths.retain(|path| path.is_file() && path.canonicalize().ok() != input);
-    paths.sort_by_cached_key(|path| Reverse(path.metadata().and_then(|metadata| metadata.modified()).ok()));
+    paths.sort_by_cached_key(|path| Reverse(modified_at(path).ok()));
     paths.truncate(EARLIER_FILES_MAX);
     paths
 }

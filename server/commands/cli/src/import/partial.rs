@@ -94,9 +94,7 @@ async fn try_write(
         return Ok(format!("no row has a result yet, so {path} stays as it is"));
     }
     let mut message = format!("wrote the results so far to {path}: {}", summary.states());
-    // An earlier run's file may be complete.
-    let lacks_results = summary.has_expired_results || !file.is_published();
-    if let Some(kept) = file.publish(lacks_results)? {
+    if let Some(kept) = file.publish_partial(summary.has_expired_results)? {
         message += &format!("\nkept the earlier results as {}", kept.display());
     }
     Ok(message)

@@ -68,6 +68,12 @@ impl Summary {
         self.by_state.get(state).copied().unwrap_or(0)
     }
 
+    /// Whether no row's call is unfinished or cancelled, and no result has expired during this run.
+    pub fn has_all_results(&self) -> bool {
+        !self.has_expired_results
+            && ["waiting", "sending", "cancelled"].iter().all(|state| self.count(state) == 0)
+    }
+
     /// Counts one row. `outcome` is `None` if the row has no request.
     pub fn add(&mut self, entry: &Entry, outcome: Option<&Outcome>) {
         let state = outcome.map_or("skipped", |outcome| &outcome.state);
