@@ -92,3 +92,25 @@ def test_an_import_ends_if_only_unsendable_rows_are_left(rig, importer):
     assert rig.has_calls(2)
     importer.run(0, "-XGET", path=path)
     assert len(calls.vendor.calls) == 2
+
+
+def test_an_unsendable_trial_holds_back_the_other_rows_in_each_run(rig, importer):
+    calls, path = importer.start(definition=ROOMY, config=DEEP_IS_TOO_COSTLY).calls, "/scans?deep=yes&n={n}"
+    calls.vendor.script = lambda call: call.answer(b"{}", 400)
+    importer.write("n", *map(str, range(30)))
+    for _ in range(2):
+        output = importer.run(1, "-XGET", path=path)
+        assert "the other 10 rows were not sent" in output
+        assert "Correct the route or limit" in output
+    rig.cluster.define(rig.resource, window("calls", 500_000, "1h"))
+    assert eventually(lambda: calls.backlog("import/contacts")["failed"] == 20)
+    assert len(calls.vendor.calls) == 20
+
+
+@pytest.mark.parametrize(("status", "sent"), [(200, 25), (400, 20)])
+def test_later_rows_form_the_trial_if_the_first_rows_are_unsendable(importer, status, sent):
+    calls = importer.start(definition=ROOMY, config=DEEP_IS_TOO_COSTLY).calls
+    calls.vendor.script = lambda call: call.answer(b"{}", status)
+    importer.write("n,deep", *(f"{n},{'yes' if n < 22 else 'no'}" for n in range(47)))
+    importer.run(1, "-XGET", path="/scans?deep={deep}&n={n}")
+    assert len(calls.vendor.calls) == sent

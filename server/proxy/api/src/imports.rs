@@ -139,6 +139,10 @@ pub struct Answer {
     /// The most calls in a batch, if the call would be merged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch_size: Option<u64>,
+    /// A text that is equal for calls with the same operation and cost. Proxies before 0.10.0 omit this
+    /// field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub demand: Option<String>,
     /// The call's effect at the vendor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<CallKind>,

@@ -27,7 +27,6 @@ mod rows;
 mod send;
 mod summary;
 mod survey;
-mod trial;
 mod wait;
 
 use std::process::ExitCode;
@@ -115,6 +114,11 @@ async fn send_and_report(sender: &mut Sender<'_>, args: &Args) -> Result<ExitCod
     if early_stop.is_none() || may_have_performed_rows || file.is_published() {
         if let Some(kept) = file.publish(summary.has_expired_results)? {
             print_note(output, &format!("kept the earlier results as {}", kept.display()))?;
+        }
+        if summary.has_all_results()
+            && let Some(backup) = file.delete_interim_backup()
+        {
+            print_note(output, &format!("deleted {}, because the results are complete", backup.display()))?;
         }
         print_note(output, &summary.text(&file.path))?;
     }

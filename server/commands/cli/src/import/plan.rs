@@ -42,6 +42,9 @@ pub struct Entry {
     /// The row's number in the file.
     pub number: u64,
     pub kind: CallKind,
+    /// A hash of the row's resource, operation and cost. If a row is unsendable, so are the rows that share
+    /// it.
+    pub demand: u64,
     /// What this run does with the row. `Send` becomes `SentNow` once the row is submitted to the proxy.
     pub action: Action,
     /// Set if the user must confirm that the row is sent.
@@ -99,6 +102,7 @@ impl Entry {
     pub const SKIPPED: Entry = Entry {
         number: 0,
         kind: CallKind::Create,
+        demand: 0,
         action: Action::Skip,
         doubt: None,
         call: None,

@@ -45,6 +45,7 @@ impl Api<'_> {
                 };
             }
             answer.resource = Some(call.labels.resource.clone());
+            answer.demand = Some(call.demand.clone());
             answer.kind = Some(effects[index].kind);
             answer.runs_model = effects[index].runs_model;
             answer.stuck = stuck[index].map(|id| id.to_string());

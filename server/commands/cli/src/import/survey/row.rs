@@ -8,6 +8,8 @@
 //! request or belongs to this import. If such a call counts as sent, it is the row's *related* call. A
 //! related call with exactly the row's request is also *identical*.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use tollgate_import::{Archive, ListedResult, ListedState};
 use tollgate_proxy_api::{
     calls::CallState,
@@ -61,6 +63,8 @@ impl Survey<'_> {
         let mut entry = Entry {
             number: keyed.row.number,
             kind,
+            demand: BuildHasherDefault::<DefaultHasher>::default()
+                .hash_one((&answer.resource, &answer.demand)),
             has_import_scoped_key,
             is_overwritten: answer.overwritten,
             is_batched: answer.batch_size.is_some(),

@@ -1,8 +1,10 @@
 //! Executes a plan: submits the rows to the proxy as deferred calls, and waits until those calls have
 //! finished.
 //!
-//! A new import starts with a trial of a few rows, so that a wrong mapping is noticed early. The plan also
-//! records the progress: once the proxy has accepted a row, its action changes from `Send` to `SentNow`.
+//! A new import starts with a [`trial`] of a few rows, so that a wrong mapping is noticed early. The plan
+//! also records the progress: once the proxy has accepted a row, its action changes from `Send` to `SentNow`.
+
+mod trial;
 
 use std::ops::ControlFlow;
 
@@ -21,7 +23,6 @@ use super::{
     partial::{StopTimer, cancel_advice},
     plan::{Entry, Plan},
     rows::{CHUNK_ROWS, KeyedRow, RowCall, Rows, next_chunk, parse_call_id},
-    trial::{self, TRIAL_ROWS},
     wait::{self, Rejected, Until, WaitOutcome},
 };
 use crate::{
@@ -47,14 +48,7 @@ pub enum SendOutcome {
     Stopped(Failure),
 }
 
-#[derive(PartialEq, Eq)]
-enum ChunkOutcome {
-    Submitted,
-    /// The chunk was not submitted, because a person has cancelled calls of this run.
-    ImportCancelled,
-}
-
-impl Sender<'_> {
+impl<'r> Sender<'r> {
     /// Sends the planned rows and waits for them. If earlier calls must be cancelled first, does only that
     /// and returns `PlanOutdated`.
     pub async fn run(&mut self) -> Result<SendOutcome, Failure> {
@@ -66,6 +60,10 @@ impl Sender<'_> {
         if let ControlFlow::Break(outcome) = self.submit_all().await? {
             return Ok(outcome);
         }
+        self.wait_for_all().await
+    }
+
+    async fn wait_for_all(&mut self) -> Result<SendOutcome, Failure> {
         let calls = self.unfinished_calls();
         match self.wait(&calls, Until::AllHaveFinished).await? {
             WaitOutcome::CredentialRejected(rejected) => self.end_after_rejection(rejected).await,
@@ -87,71 +85,55 @@ impl Sender<'_> {
         if total == 0 {
             return Ok(ControlFlow::Continue(()));
         }
-        if let Some(failure) = self.check_earlier_trial(total).await? {
+        if let Some(failure) = self.check_earlier_warnings().await? {
             return Ok(ControlFlow::Break(SendOutcome::Stopped(failure)));
         }
         self.supersede_old_calls().await?;
-        self.submit_in_chunks(total).await
-    }
-
-    /// Returns the failure again if an earlier run stopped because its trial had only warnings. Otherwise a
-    /// plain rerun would bypass the trial.
-    async fn check_earlier_trial(&mut self, unsent_rows: u64) -> Result<Option<Failure>, Failure> {
-        let earlier_calls = self.call_ids(Action::SentEarlier);
-        let is_past_trial = earlier_calls.len() > TRIAL_ROWS;
-        if self.keeps_going || is_past_trial {
-            return Ok(None);
-        }
-        Ok(trial::check_warnings(&self.fetch_results(&earlier_calls).await?, unsent_rows))
-    }
-
-    /// Submits the `total` rows to send. In a new import, the first chunk is the trial.
-    async fn submit_in_chunks(&mut self, total: u64) -> Result<ControlFlow<SendOutcome>, Failure> {
-        // Copy this from the plan, because the loop below changes the plan while it reads the rows.
-        let must_send: Vec<_> = self.plan.entries.iter().map(|entry| entry.action == Action::Send).collect();
-        let mut rows = self.rows.keyed()?.filter(|keyed| match keyed {
-            Ok(keyed) => must_send[keyed.index],
-            // Pass errors on, so that they are reported.
-            Err(_) => true,
-        });
         let mut cancelled_count = self.backlog_total(|backlog| backlog.cancelled).await?;
-        let is_new_import = self.plan.count(Action::SentEarlier) == 0;
-        let mut is_trial = !self.keeps_going && is_new_import && total > TRIAL_ROWS as u64;
-        let mut done = 0;
+        if let ControlFlow::Break(outcome) = self.run_trial(&mut cancelled_count).await? {
+            return Ok(ControlFlow::Break(outcome));
+        }
+
+        let mut done = total - self.plan.count(Action::Send);
+        let mut rows = self.rows_to_send()?;
         while done < total {
-            let chunk = next_chunk(&mut rows, if is_trial { TRIAL_ROWS } else { CHUNK_ROWS })?;
-            let chunk_outcome = self.submit_chunk(&chunk, &mut cancelled_count).await?;
-            if chunk_outcome == ChunkOutcome::ImportCancelled {
-                // Also cancel the rows that reached the proxy after the cancellation.
-                self.cancel_calls(&self.call_ids(Action::SentNow)).await?;
-                break;
+            let chunk = next_chunk(&mut rows, CHUNK_ROWS)?;
+            if let ControlFlow::Break(outcome) = self.submit_chunk(&chunk, &mut cancelled_count).await? {
+                return Ok(ControlFlow::Break(outcome));
             }
             done += chunk.len() as u64;
-            if is_trial {
-                is_trial = false;
-                if let ControlFlow::Break(outcome) =
-                    self.check_trial(chunk[0].row.number, total - done).await?
-                {
-                    return Ok(ControlFlow::Break(outcome));
-                }
-            } else if done < total {
+            if done < total {
                 self.screen.show_progress(&format!("{}  handing over", bar(done, total)))?;
             }
         }
         Ok(ControlFlow::Continue(()))
     }
 
+    /// The rows that are still to be submitted, in the order of the file.
+    fn rows_to_send(&self) -> Result<impl Iterator<Item = Result<KeyedRow, Failure>> + use<'r>, Failure> {
+        // Copy this from the plan, because submitting changes the plan while the rows are read.
+        let must_send: Vec<_> = self.plan.entries.iter().map(|entry| entry.action == Action::Send).collect();
+        Ok(self.rows.keyed()?.filter(move |keyed| match keyed {
+            Ok(keyed) => must_send[keyed.index],
+            // Pass errors on, so that they are reported.
+            Err(_) => true,
+        }))
+    }
+
     /// Submits one chunk and records its calls in the plan. Retries while the proxy is full or unavailable.
+    /// Breaks if a person has cancelled calls of this run.
     async fn submit_chunk(
         &mut self,
         chunk: &[KeyedRow],
         cancelled_count: &mut u64,
-    ) -> Result<ChunkOutcome, Failure> {
+    ) -> Result<ControlFlow<SendOutcome>, Failure> {
         let mut stop_timer = StopTimer::start();
         let answers = loop {
             let is_cancelled = self.detect_cancellation(cancelled_count).await?;
             if is_cancelled {
-                return Ok(ChunkOutcome::ImportCancelled);
+                // Also cancel the rows that reached the proxy after the cancellation.
+                self.cancel_calls(&self.call_ids(Action::SentNow)).await?;
+                return self.wait_for_all().await.map(ControlFlow::Break);
             }
             let calls = chunk.iter().map(|keyed| self.build_call(keyed)).collect();
             match self.rows.post(calls, HandOver { replace_failed: true, ..HandOver::default() }).await {
@@ -170,7 +152,7 @@ impl Sender<'_> {
             record_answer(&mut self.plan.entries[keyed.index], &answer);
             self.plan.imports.extend(answer.earlier.map(|earlier| earlier.consumer));
         }
-        Ok(ChunkOutcome::Submitted)
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Builds the call for a row, under the idempotency key that the plan has chosen.
@@ -203,22 +185,6 @@ impl Sender<'_> {
             .retry_while_unavailable(async || self.rows.results_without_bodies(newest).await)
             .await?;
         Ok(results.iter().flatten().any(|result| result.state == CallState::Cancelled))
-    }
-
-    /// Waits for the trial's calls. Breaks if the remaining rows must not be sent.
-    async fn check_trial(
-        &mut self,
-        first_row: u64,
-        unsent_rows: u64,
-    ) -> Result<ControlFlow<SendOutcome>, Failure> {
-        let calls = self.call_ids(Action::SentNow);
-        if let WaitOutcome::CredentialRejected(rejected) = self.wait(&calls, Until::FirstSuccess).await? {
-            return self.end_after_rejection(rejected).await.map(ControlFlow::Break);
-        }
-        match trial::check(self.fetch_results(&calls).await?, first_row, unsent_rows) {
-            Some(failure) => Ok(ControlFlow::Break(SendOutcome::Stopped(failure))),
-            None => Ok(ControlFlow::Continue(())),
-        }
     }
 
     /// Decides how the run ends after the vendor has rejected a credential.
