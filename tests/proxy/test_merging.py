@@ -3,6 +3,7 @@
 import json
 import re
 from collections import Counter
+from itertools import groupby
 
 import pytest
 
@@ -119,6 +120,22 @@ def test_salesforce_batch_results_are_matched_by_position(with_sqlite):
     crm.distort = lambda status, document: (status, document[1:])
     results = calls.results(send(calls, [calls.item(LEADS, {"email": email}) for email in addresses(4, "other")]))
     assert (states(results), len(crm.records)) == ({"unknown": 4}, 213)
+
+
+@pytest.mark.parametrize(("people", "runs"), [(5, 10), (6, 2)])
+def test_salesforce_records_are_grouped_by_type_only_beyond_ten_runs(with_sqlite, people, runs):
+    calls, batches = with_sqlite, []
+
+    def vendor(call):
+        records = json.loads(call.body)["records"]
+        batches.append([kind for kind, _ in groupby(record["attributes"]["type"] for record in records)])
+        call.answer(json.dumps([{"id": record["name"], "success": True} for record in records]).encode())
+
+    start(calls, vendor, PATIENT + 'preset = "salesforce"')
+    names = [f"{kind}{n}" for n in range(people) for kind in ("Task", "Lead")]
+    results = calls.results(send(calls, [calls.item(LEADS.replace("Lead", name[:4]), {"name": name}) for name in names]))
+    assert [json.loads(result["body"])["id"] for result in results] == names
+    assert batches == [["Task", "Lead"] * (runs // 2)]
 
 
 def test_salesforce_upserts_are_merged_and_equal_ids_stay_apart(with_sqlite):

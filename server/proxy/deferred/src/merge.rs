@@ -14,7 +14,7 @@
 //! **Invariant:** a call's data is sent only after that call has been committed as `sending`. No step needs
 //! to be atomic across the batch, so a crash is recovered call by call.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, iter, time::Duration};
 
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, header};
@@ -69,9 +69,11 @@ pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCa
         return replayer.replay(first).await;
     }
 
+    let mut members = batch.group_runs(iter::once(first.attempt).chain(rest_of_batch).collect());
+
     let head = Head { method: rule.into.method.to_string(), uri, ..head };
     // The journal holds the members' handles, and records the request in the store.
-    let mut journal = replayer.journal(first.attempt, rest_of_batch);
+    let mut journal = replayer.journal(members.remove(0), members);
     journal.updated_paths = updated_paths;
     let sent =
         replayer.send(Ok(LoadedRequest { head, body: batch.body().into(), token }), &mut journal).await;

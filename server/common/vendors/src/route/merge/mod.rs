@@ -64,6 +64,7 @@ pub struct MergeRule {
     added_fields: Vec<AddedField>,
     #[serde(rename = "key")]
     keys: Vec<Key>,
+    runs: Option<Runs>,
     results: Results,
     /// The response statuses that mean that the vendor has written no record of the batch.
     rejects_all: Vec<u16>,
@@ -104,6 +105,14 @@ struct Key {
     at: Option<Pointer>,
     /// Where the response lists the values of rejected records.
     rejected_at: Option<Pointer>,
+}
+
+/// A vendor's bound on the *runs* of a batch. A run is a sequence of records with an equal value, such as
+/// their type.
+#[derive(Clone, Debug, Serialize)]
+struct Runs {
+    of: Template,
+    most: usize,
 }
 
 /// Where the response to a batch lists the results of its calls, and how to read each result.
@@ -293,6 +302,24 @@ impl Batch<'_> {
             self.items.push(item);
         }
         fits
+    }
+
+    /// If the batch has too many runs, groups its records by their value, in the order of first appearance.
+    /// `calls[i]` belongs to the record at place `i`, and moves with it. The first record stays first.
+    pub fn group_runs<T>(&mut self, calls: Vec<T>) -> Vec<T> {
+        let Some(Runs { of, most }) = &self.rule.runs else { return calls };
+        let values: Vec<_> = self.items.iter().map(|item| item.fill(of, NO_PLACE)).collect();
+        if values.chunk_by(PartialEq::eq).count() <= *most {
+            return calls;
+        }
+        let mut members: Vec<_> = self.items.drain(..).zip(calls).collect();
+        members.sort_by_cached_key(|(item, _)| {
+            let own = item.fill(of, NO_PLACE);
+            values.iter().position(|value| *value == own)
+        });
+        let (items, calls) = members.into_iter().unzip();
+        self.items = items;
+        calls
     }
 
     /// The body of the batch call.

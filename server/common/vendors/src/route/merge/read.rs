@@ -3,7 +3,7 @@
 
 use tollgate_definitions::toml_reader::{Reader, Section};
 
-use super::{AddedField, Key, MergeRule, PLACE, Results, Target, paths_overlap};
+use super::{AddedField, Key, MergeRule, PLACE, Results, Runs, Target, paths_overlap};
 use crate::{
     Pointer,
     route::{
@@ -40,6 +40,7 @@ fn read_rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Optio
         .into_iter()
         .filter_map(|table| read_addition(reader, table))
         .collect();
+    let runs = reader.section(&mut section, "runs").and_then(|table| read_runs(reader, table));
 
     // How the response is read. `rejects_all` lists the statuses with which the vendor has written no record.
     let keys = reader
@@ -64,6 +65,7 @@ fn read_rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Optio
         into,
         added_fields,
         keys,
+        runs,
         results,
         rejects_all,
     };
@@ -110,6 +112,15 @@ fn read_addition<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> O
     let value = reader.text(&mut section, "value");
     reader.finish(section);
     Some(AddedField { at: at?, value: value? })
+}
+
+/// Reads `runs`: the value that forms a run of records, and the most runs in a batch.
+fn read_runs<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<Runs> {
+    reader.require(&section, &["of", "most"]);
+    let of = reader.text(&mut section, "of");
+    let most = reader.integer(&mut section, "most");
+    reader.finish(section);
+    Some(Runs { of: of?, most: most? })
 }
 
 /// Reads an entry of `key`: a value, such as an id, by which a call is found in the batch's response.
@@ -197,6 +208,9 @@ fn variables(rule: &MergeRule) -> Vec<(&'static str, &Variable)> {
     }
     for key in &rule.keys {
         variables.push(("key", &key.value));
+    }
+    if let Some(variable) = rule.runs.as_ref().and_then(|runs| runs.of.variable()) {
+        variables.push(("runs", variable));
     }
     if let Some(condition) = &rule.only_if {
         variables.push(("only_if", &condition.value));
