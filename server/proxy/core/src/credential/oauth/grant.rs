@@ -29,7 +29,7 @@ use crate::parts::refusal::Refusal;
 pub const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// The longest pause between failed refreshes, and the pause after the authorization server has rejected the
-/// grant.
+/// grant twice.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// After this many doublings, `PAUSE_MIN` has passed `PAUSE_MAX`.
@@ -312,7 +312,9 @@ impl State {
     /// How long to wait before the next refresh. The pause doubles with each temporary failure.
     fn pause_after(&self, failure: &RefreshError) -> Duration {
         if failure.is_lasting {
-            return PAUSE_MAX;
+            // A single rejection may pass. Salesforce sometimes responds with 400 and "retry your request".
+            let is_first = !self.failure.as_ref().is_some_and(|last| last.is_lasting);
+            return if is_first { failure.retry_after.clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MAX };
         }
         let backoff = PAUSE_MIN.saturating_mul(1 << self.failures_in_a_row.min(DOUBLINGS_MAX)).min(PAUSE_MAX);
         backoff.max(failure.retry_after)
@@ -324,5 +326,19 @@ impl State {
         }
         self.failure = Some(failure);
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_repeated_rejection_pauses_refreshes_for_long() {
+        let rejection = RefreshError { is_lasting: true, ..RefreshError::temporary("400".to_owned()) };
+        let mut state = State::default();
+        assert_eq!(state.pause_after(&rejection), PAUSE_MIN);
+        state.record_failure(rejection.clone());
+        assert_eq!(state.pause_after(&rejection), PAUSE_MAX);
     }
 }
