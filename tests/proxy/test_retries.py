@@ -108,3 +108,13 @@ def test_a_post_is_not_repeated_after_a_server_error_that_asks_to_wait(rig):
     rig.vendor.script = lambda call: call.answer(b"{}", 503, {"retry-after": "1"})
     assert proxy.call("/v1.0/users/jane/sendMail", "POST", b"{}").outcome == (503, "vendor")
     assert len(rig.vendor.calls) == 1
+
+
+def test_a_repeat_with_a_spent_oauth_1_signature_gives_the_earlier_response(rig):
+    proxy, signed = rig.start(), 'OAuth oauth_nonce="n", oauth_signature="s"'
+    rig.vendor.script = lambda call: call.answer(status=401 if rig.vendor.paths().count(call.path) > 1 else 503)
+    assert proxy.call("/signed", authorization=signed).status == 503
+    assert rig.vendor.paths() == ["/signed"] * 2
+    assert rig.cluster.command("resource", "usage", rig.resource)["rejected_calls"] == 0
+    assert proxy.call("/bearer", authorization="Bearer a").status == 401
+    assert proxy.call("/signed", authorization=signed).status == 401

@@ -9,7 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
-use http::{HeaderMap, Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode, header};
 use tokio::time::Instant;
 use tollgate_client::{Answer, Observation, SharedResult};
 use tollgate_vendors::verdict::{Cause, CredentialFault, Judgement, Reach, Verdict};
@@ -51,6 +51,8 @@ pub struct Attempts {
     /// The failure that caused a retry with another credential. It is returned as the result if that retry
     /// cannot be sent.
     fallback_result: Option<Box<Attempt>>,
+    /// Whether the vendor has responded to an earlier attempt.
+    has_earlier_response: bool,
 }
 
 /// How an attempt has ended.
@@ -109,7 +111,20 @@ impl Attempts {
         let trace = if takes_named_retries && sent_at.is_some() { Trace::CallId } else { Trace::None };
 
         let (failure, refusal) = match sent {
+            // The vendor has seen this signature before. The caller gets the earlier response, and signs
+            // again.
+            SendOutcome::Answered(response)
+                if response.status() == StatusCode::UNAUTHORIZED
+                    && self.has_earlier_response
+                    && has_oauth_1_signature(call) =>
+            {
+                Box::pin(ticket.end_unreported()).await;
+                let spent =
+                    Attempt::Unsent(Refusal::invalid("the call's OAuth 1 signature was already used"));
+                return self.fallback_result.take().map_or(spent, |failed| *failed);
+            }
             SendOutcome::Answered(response) => {
+                self.has_earlier_response = true;
                 // For a stored call, a `Retry-After` may delay just this call instead of all calls.
                 let backs_off_alone = !response.status().is_success()
                     && journal.is_some_and(|journal| journal.backs_off_alone());
@@ -332,6 +347,14 @@ fn meter_refused_batch(
         meter.feed(data);
     }
     Some(meter)
+}
+
+/// Whether the caller waits, and has signed the call with a nonce, which is valid once (RFC 5849, 3.3 and
+/// 3.5).
+fn has_oauth_1_signature(call: &Call) -> bool {
+    let authorization = call.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let mut places = [authorization, call.head.target.query()].into_iter().flatten();
+    call.wait.has_caller() && places.any(|text| text.contains("oauth_nonce="))
 }
 
 /// What is left of [`NEW_ORIGIN_WAIT`], if that applies to the call.
