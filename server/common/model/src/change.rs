@@ -3,7 +3,7 @@
 //! Throughout, `self` is the current definition and `to` is the new one. A limit's state is its recorded
 //! usage. A new limit takes over the state of at most one old limit, which is called its predecessor.
 
-use super::{Limit, LimitName, Resource, Scope, Violation};
+use super::{Limit, LimitName, Resource, ResourceName, Scope, Violation};
 
 impl Resource {
     /// Checks that this definition can be updated to `to`. A limit that keeps its name, or gives its old name
@@ -29,9 +29,9 @@ impl Resource {
         if let Some(before) = self.limits.iter().find(|other| other.name == limit.name) {
             let Incompatibility { property, field } = incompatibility(before, limit)?;
             let problem = format!(
-                "limit `{}` cannot change its {property} and keep its name: state the {property} that it has now, give it \
-                 another name, or delete the resource and create it again",
-                limit.name
+                "limit `{}` cannot change its {property} and keep its name: state the {property} that it has now, {}",
+                limit.name,
+                ways_to_replace(&to.name, before, limit)
             );
             return Some(Violation::new(format!("limits[{index}].{field}"), problem));
         }
@@ -164,6 +164,21 @@ impl Resource {
     fn has_limit(&self, name: &LimitName) -> bool {
         self.limits.iter().any(|limit| limit.name == *name)
     }
+}
+
+/// How to replace a limit with one of another kind, scope or dimension. The steps keep the use if that is
+/// possible.
+fn ways_to_replace(resource: &ResourceName, old: &Limit, new: &Limit) -> String {
+    let is_whole_rate = |limit: &Limit| limit.kind.concurrency().is_none() && limit.scope == Scope::Resource;
+    if !is_whole_rate(old) || !is_whole_rate(new) || old.dimension != new.dimension {
+        return "give it another name, or delete the resource and create it again".to_owned();
+    }
+    format!(
+        "or give it another name, which keeps its use. A preset's limit cannot be renamed: note its use, delete the \
+         resource, create it again, and run `tollgate resource reset {resource} --limit {} --used NUMBER`. The budgets \
+         and the other limits then begin unused",
+        new.name
+    )
 }
 
 /// Whether `limit` names `old` in `renamed_from`, and `to` no longer has a limit of that name.
