@@ -27,6 +27,7 @@ pub struct Archive {
     request_digests: HashSet<Digest>,
     /// The requests that are listed as `changed` versions of a known call.
     changed_requests: HashSet<Digest>,
+    unperformed_rows: Vec<UnperformedRow>,
     cell_file: File,
     /// The number of bytes written to `cell_file`.
     cell_file_length: u64,
@@ -43,6 +44,16 @@ pub struct ArchivedRow {
     cells: Range<u64>,
 }
 
+/// A row whose call had failed or not finished when its results were written.
+pub struct UnperformedRow {
+    /// The id of the row's call.
+    pub call: String,
+    /// The row's number in its file.
+    pub number: u64,
+    /// The request that the current run would make of the row.
+    pub request: Option<Digest>,
+}
+
 impl Archive {
     /// An archive without rows.
     pub fn new() -> Result<Archive> {
@@ -53,6 +64,7 @@ impl Archive {
             by_key: HashMap::new(),
             request_digests: HashSet::new(),
             changed_requests: HashSet::new(),
+            unperformed_rows: Vec::new(),
             cell_file,
             cell_file_length: 0,
         })
@@ -86,6 +98,10 @@ impl Archive {
             let may_be_performed =
                 matches!(listed_result.state, ListedState::Succeeded | ListedState::Unknown);
             if !may_be_performed {
+                if let (ListedState::NotPerformed, Some(call)) = (listed_result.state, listed_result.call) {
+                    let request = request.as_ref().map(Request::digest);
+                    self.unperformed_rows.push(UnperformedRow { call, number: row.number, request });
+                }
                 continue;
             }
 
@@ -149,6 +165,11 @@ impl Archive {
     /// All rows. The other methods name a row by its position in this list.
     pub fn rows(&self) -> &[ArchivedRow] {
         &self.rows
+    }
+
+    /// The rows that the files list with a call that the vendor had not performed. They are not in `rows`.
+    pub fn unperformed_rows(&self) -> &[UnperformedRow] {
+        &self.unperformed_rows
     }
 
     /// The row that has this call.

@@ -9,6 +9,9 @@ use crate::Problem;
 pub struct Backlogs {
     /// One for each combination of a resource, a consumer, a priority and a team.
     pub backlogs: Vec<Backlog>,
+    /// The team of the request's token, if that token sees no other team's calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_team: Option<String>,
 }
 
 /// The stored calls that have the same resource, consumer, priority and team.

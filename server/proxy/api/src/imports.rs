@@ -149,6 +149,9 @@ pub struct Answer {
     /// Whether the call runs a model, so that an edited row needs a new answer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runs_model: bool,
+    /// Whether the call's route caches responses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cached: bool,
     /// Whether the earlier call is `unknown`, but only sets fields, so that the new call may repeat it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_repeat: bool,

@@ -9,7 +9,7 @@ use tollgate_store::{Acceptance, Difference, ExistingCall, State};
 
 use crate::{
     Deferred, api,
-    forecast::{Forecast, has_long_limit},
+    forecast::{Forecast, needs_usage},
     new_call::{full, new_call, not_stored},
     request::Deferral,
     store_error,
@@ -34,7 +34,7 @@ pub async fn accept(
     };
     let to_store = new_call(deferred, call, deferral).await?;
     // The read would only delay the receipt while the cluster is down.
-    if has_long_limit(&call.params.definition) && call.instance.definition.problem().is_none() {
+    if needs_usage(&call.params.definition) && call.instance.definition.problem().is_none() {
         deferred.read_usage_if_missing(&call.upstream.context.client, &to_store.labels.resource).await;
     }
 

@@ -25,7 +25,7 @@ use crate::{
     Deferred,
     competitors::CompetingQueues,
     failure_counts::{FailureCounts, error_of},
-    forecast::{Forecast, has_long_limit},
+    forecast::{Forecast, needs_usage},
     pauses::waits_for,
     upstreams::QueueUpstreams,
 };
@@ -84,8 +84,8 @@ pub struct Snapshot {
     imports: BTreeMap<String, Vec<Import>>,
     /// The queues that compete for each resource's limits.
     pub(crate) competitors: CompetingQueues,
-    /// The resources that have a backlog and a long limit. The largest backlog comes first.
-    pub(crate) with_long_limits: Vec<String>,
+    /// The resources that have a backlog, and a long limit or a schedule. The largest backlog comes first.
+    pub(crate) needing_usage: Vec<String>,
     /// How full the store is, from 0 to 1.
     pub(crate) used_share: f64,
     /// The number of results that are still to be delivered by a callback.
@@ -200,8 +200,8 @@ fn upstream_resource(upstreams: &Upstreams, queue: &CallQueue) -> String {
     }
 }
 
-/// The resources that have a backlog and a long limit. The largest backlog comes first.
-fn with_long_limits(queues: &[CallQueue], upstreams: &Upstreams) -> Vec<String> {
+/// The resources that have a backlog, and a long limit or a schedule. The largest backlog comes first.
+fn needing_usage(queues: &[CallQueue], upstreams: &Upstreams) -> Vec<String> {
     let mut open_by_resource = HashMap::<String, u64>::new();
     let mut resources = Vec::new();
     for queue in queues {
@@ -209,7 +209,7 @@ fn with_long_limits(queues: &[CallQueue], upstreams: &Upstreams) -> Vec<String> 
         *open_by_resource.entry(queue.labels.resource.clone()).or_default() += open;
         if open > 0
             && let Some(definition) = upstreams.definition_of(&queue.labels)
-            && has_long_limit(&definition)
+            && needs_usage(&definition)
         {
             resources.push(queue.labels.resource.clone());
         }
@@ -279,7 +279,7 @@ impl Deferred {
             dead_letters,
             imports,
             competitors: CompetingQueues::new(queues.iter()),
-            with_long_limits: with_long_limits(&queues, upstreams),
+            needing_usage: needing_usage(&queues, upstreams),
             used_share: self.store.used_share().await?,
             pending_callbacks: self.store.pending_callbacks().await?,
             failing_callbacks: self.store.failing_callbacks().await?,

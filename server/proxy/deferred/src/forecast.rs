@@ -30,6 +30,7 @@ use crate::{
         budget_of, capacity, counter_count, is_per_consumer_or_subject, long_period, usable_percent, window,
     },
     pauses::pause,
+    schedule::{Schedule, resource_pause},
     usage::Usage,
 };
 
@@ -104,22 +105,29 @@ impl Deferred {
             self.snapshot.lock().competitors.load_during(None, &call.labels, requests).requests;
         let uses = quota_uses(definition, &demand, consumer, requests, usage);
 
+        let schedule = Schedule::of(consumer, definition, usage);
+        let (paused_for, pause_warning) = resource_pause(usage).unzip();
+        let opens_in = schedule.as_ref().map(Schedule::opens_in);
+
         let last_request = QueuedRequest {
             demand: &demand,
             consumer,
             own_ahead: requests.saturating_sub(1),
             others_ahead: competing_requests,
-            next_permit_in: Duration::ZERO,
+            next_permit_in: paused_for.max(opens_in).unwrap_or_default(),
             usage: Some(usage),
         };
         let ends_in = last_request.time_by_limits(definition);
         let all_requests = requests.saturating_add(competing_requests);
-        Estimate {
-            uses,
-            ends_in_seconds: ends_in.min(FORECAST_MAX).as_secs(),
-            warning: quota_warning(definition, &demand, consumer, all_requests)
+        let warnings = [
+            pause_warning,
+            schedule.and_then(|schedule| {
+                schedule.closed_warning().or_else(|| schedule.interruption_warning(ends_in))
+            }),
+            quota_warning(definition, &demand, consumer, all_requests)
                 .or_else(|| used_up_warning(definition, &demand, consumer, subject, all_requests, usage)),
-        }
+        ];
+        Estimate { uses, ends_in_seconds: ends_in.min(FORECAST_MAX).as_secs(), warning: join(warnings) }
     }
 
     /// The forecast for a call that has `calls_ahead` calls before it in its queue.
@@ -143,8 +151,11 @@ impl Deferred {
         let unfinished_calls = queue.counts.open();
         let own_requests = unfinished_calls.div_ceil(batch_size);
         let others = competitors.load_during(Some(queue.id), &queue.labels, requests_ahead);
-        let next_permit_in = Duration::from_millis((queue.next_permit_at - self.store.now()).max(0) as u64);
         let usage = self.usage_of(&queue.labels.resource);
+        let schedule =
+            definition.and_then(|definition| Schedule::of(consumer, definition, usage.as_deref()?));
+        let denied_for = Duration::from_millis((queue.next_permit_at - self.store.now()).max(0) as u64);
+        let next_permit_in = denied_for.max(schedule.as_ref().map_or(Duration::ZERO, Schedule::opens_in));
 
         // The limits and the measured pace each give a time, and the later one counts.
         let request = QueuedRequest {
@@ -164,6 +175,9 @@ impl Deferred {
             .blocker_warning(queue)
             .or_else(|| quota_warning(definition?, &demand, consumer, all_requests))
             .or_else(|| order_warning(queue, by_limits, by_pace));
+        let interruption =
+            schedule.and_then(|schedule| schedule.interruption_warning(by_limits.max(by_pace)));
+        let warning = join([warning, interruption]);
 
         // The limits do not say when the vendor will accept the calls that it has refused.
         let knows_next_permit = !next_permit_in.is_zero();
@@ -222,7 +236,7 @@ struct QueuedRequest<'a> {
     own_ahead: u64,
     /// The requests that other queues of the resource send first.
     others_ahead: u64,
-    /// The time until the queue's first call gets a permit, if a limit has denied it.
+    /// The time until the queue's first call gets a permit, if a limit, a pause or a schedule holds it.
     next_permit_in: Duration,
     usage: Option<&'a Usage>,
 }
@@ -348,8 +362,14 @@ fn order_warning(queue: &CallQueue, by_limits: Duration, by_pace: Duration) -> O
     Some(warning.to_owned())
 }
 
-pub(crate) fn has_long_limit(definition: &Definition) -> bool {
+fn join(warnings: impl IntoIterator<Item = Option<String>>) -> Option<String> {
+    warnings.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+}
+
+/// Whether forecasts for a resource depend on its [`Usage`].
+pub(crate) fn needs_usage(definition: &Definition) -> bool {
     definition.0.limits.iter().any(|limit| long_period(limit).is_some())
+        || definition.0.budgets.iter().any(|budget| budget.schedule.is_some())
 }
 
 /// Warns if `requests` would use at least half of a quota, and no budget stops this consumer from using all

@@ -24,8 +24,8 @@
 //! 5. [`callback`] delivers the result, and [`api`] serves results and operators under `/_calls`.
 //!
 //! [`backlog`] sums up the queues and their [`pauses`]. [`forecast`] estimates when a call will be sent, from
-//! the cost of its queue's requests ([`demand`]), the competing queues ([`competitors`]) and the quota that
-//! is left ([`usage`]).
+//! the cost of its queue's requests ([`demand`]), the competing queues ([`competitors`]), the quota that
+//! is left ([`usage`]) and the [`schedule`] of its budget.
 //!
 //! The store also keeps the proxy's OAuth tokens ([`grants`]) and its customers' secrets ([`tenants`]).
 //! [`extension`] plugs all this into the proxy.
@@ -62,6 +62,7 @@ mod replay;
 mod request;
 mod response;
 mod retry_policy;
+mod schedule;
 mod sent_request;
 mod tenants;
 mod throttled_calls;

@@ -1,5 +1,5 @@
-//! Polls the cluster for the remaining amounts of long limits, such as daily quotas, on resources that have
-//! deferred calls.
+//! Polls the cluster for the remaining amounts of long limits, such as daily quotas, and for the state of
+//! schedules, on resources that have deferred calls.
 //!
 //! Forecasts need this: an import that fits into a full quota may have to wait for the next day if most of
 //! the quota is already used.
@@ -9,7 +9,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use tollgate_client::{
     Client,
-    v1::{BudgetFigures, CounterFigures, GetResourceUsageRequest, LimitFigures},
+    v1::{BudgetFigures, CounterFigures, GetResourceUsageRequest, LimitFigures, Pause},
 };
 use tollgate_presentation::text::duration::from_wire;
 
@@ -31,6 +31,14 @@ pub struct Usage {
     read_at: Instant,
     limits: Vec<LimitFigures>,
     budgets: Vec<BudgetFigures>,
+    /// An operator's pause of the whole resource.
+    pub pause: Option<Pause>,
+}
+
+/// The next change of a budget's schedule.
+pub enum ScheduleChange {
+    OpensIn(Duration),
+    ClosesIn(Duration),
 }
 
 /// The part of a limit that a consumer can still use.
@@ -52,6 +60,13 @@ impl Usage {
             units += self.usable_units(limit, counter, budget);
         }
         Some(Allowance { units, full_in: full_in.saturating_sub(self.read_at.elapsed()) })
+    }
+
+    /// `None` if the budget has no schedule, or one that never changes.
+    pub fn schedule_change(&self, budget: &str) -> Option<ScheduleChange> {
+        let figures = self.budgets.iter().find(|figures| figures.budget == budget)?;
+        let time = from_wire(figures.changes_in?).saturating_sub(self.read_at.elapsed());
+        Some(if figures.open { ScheduleChange::ClosesIn(time) } else { ScheduleChange::OpensIn(time) })
     }
 
     /// The units that one subject has left. `None` if the cluster has not reported its counter.
@@ -103,7 +118,7 @@ impl Deferred {
             sleep(FIND_BACKLOGS_EVERY).await;
             let snapshot = self.snapshot.lock().clone();
             let mut by_resource = HashMap::new();
-            for resource in snapshot.with_long_limits.iter().take(RESOURCES_MAX) {
+            for resource in snapshot.needing_usage.iter().take(RESOURCES_MAX) {
                 let usage = match self.usage_of(resource) {
                     Some(usage) if usage.read_at.elapsed() < READ_EVERY => usage,
                     _ => Arc::new(read(&client, resource).await),
@@ -122,5 +137,6 @@ impl Deferred {
 pub async fn read(client: &Client, resource: &str) -> Usage {
     let request = GetResourceUsageRequest { name: resource.to_owned(), ..Default::default() };
     let usage = client.resources().usage(request).await.unwrap_or_default();
-    Usage { read_at: Instant::now(), limits: usage.limits, budgets: usage.budgets }
+    let pause = usage.resource.and_then(|resource| resource.pause);
+    Usage { read_at: Instant::now(), limits: usage.limits, budgets: usage.budgets, pause }
 }

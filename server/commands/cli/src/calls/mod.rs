@@ -157,7 +157,7 @@ pub async fn run(Args { command, connection }: Args) -> Result<ExitCode, Failure
         }
         Command::Status(filter) => {
             let backlogs: Document<Backlogs> = proxy.get("/backlogs", &filter.query()).await?;
-            output.print(|| text::backlogs(&backlogs.typed.backlogs), || backlogs.json)?;
+            output.print(|| text::backlogs(&backlogs.typed), || backlogs.json)?;
         }
         Command::Watch(filter) => return watch::run(&proxy, &filter.query(), output).await,
         Command::Retry(selection) => retry_or_cancel(&proxy, Change::Retry, selection, output).await?,

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tollgate_presentation::text::{duration, thousands};
 use tollgate_proxy_api::{
-    backlogs::Backlog,
+    backlogs::{Backlog, Backlogs},
     calls::{Changed, Details, Page, StoredBody, Summary},
+    imports::CONSUMER_PREFIX,
 };
 
 use super::client::Document;
@@ -80,9 +81,15 @@ fn body(title: &str, body: &StoredBody) -> String {
     }
 }
 
-pub fn backlogs(backlogs: &[Backlog]) -> String {
+pub fn backlogs(Backlogs { backlogs, only_team }: &Backlogs) -> String {
     if backlogs.is_empty() {
-        return "no deferred calls are stored".to_owned();
+        return match only_team {
+            Some(team) => format!(
+                "this token sees only the calls of its team `{team}`, which has none; \
+                 a token with `administration` sees those of all teams"
+            ),
+            None => "no deferred calls are stored".to_owned(),
+        };
     }
     let headings = [
         "RESOURCE",
@@ -97,7 +104,10 @@ pub fn backlogs(backlogs: &[Backlog]) -> String {
     ];
     let rows: Vec<_> = backlogs.iter().map(backlog_row).collect();
     let mut text = table(headings, &rows);
-    let notes: Vec<_> = notes(backlogs).map(|note| note.text).collect();
+    let mut notes: Vec<_> = notes(backlogs).map(|note| note.text).collect();
+    if backlogs.iter().any(|backlog| backlog.consumer.starts_with(CONSUMER_PREFIX) && backlog.open() > 0) {
+        notes.push("An import's end covers only the rows that the proxy has received. `tollgate import` may have more.".to_owned());
+    }
     if !notes.is_empty() {
         text += &format!("\n\n{}", notes.join("\n"));
     }

@@ -38,7 +38,7 @@ pub async fn run(proxy: &ProxyClient, query: &[(&str, String)], output: Output) 
         document = screen.retry_while_unavailable(async || proxy.get("/backlogs", query).await).await?;
     }
     screen.erase();
-    let Document { typed: Backlogs { backlogs }, json } = document;
+    let Document { typed: Backlogs { backlogs, .. }, json } = document;
     output.print(|| summary(&backlogs), || json)?;
     Ok(if sum(&backlogs, Backlog::dead_letters) > 0 { Code::Error.into() } else { ExitCode::SUCCESS })
 }

@@ -7,13 +7,15 @@
 //! 2. [`survey`] gathers the facts about each row, from which [`decision`] makes a [`plan`].
 //! 3. [`questions`] asks the user where the facts do not decide.
 //! 4. [`send`] submits the rows, and [`wait`]s for their calls.
-//! 5. [`report`] writes the results, and [`summary`] counts them.
+//! 5. [`report`] writes the results, and [`summary`] counts them. [`dead_letters`] names the old calls of
+//!    corrected rows.
 //!
 //! At a long stop or an [`interruption`], [`partial`] writes the results so far.
 
 mod args;
 mod call_result;
 mod check;
+mod dead_letters;
 mod decision;
 mod files;
 mod interruption;
@@ -125,7 +127,11 @@ async fn send_and_report(sender: &mut Sender<'_>, args: &Args) -> Result<ExitCod
     if let Some(failure) = early_stop {
         return Err(failure);
     }
-    if output != Output::Human {
+    if output == Output::Human {
+        if let Some(advice) = dead_letters::advice(rows, &sender.plan, &mut sender.screen).await? {
+            print(&advice)?;
+        }
+    } else {
         output.print(String::new, || summary.json(&rows.label.import, &file.path))?;
     }
     Ok(summary.exit_code(args.keep_going))

@@ -6,10 +6,11 @@ use tokio::time::Instant;
 use tollgate_proxy_api::calls::Forecast;
 
 use super::{
+    decision::Action,
     files::ResultsFile,
     plan::Plan,
     report::{self, Stage},
-    rows::Rows,
+    rows::{Rows, format_rows},
 };
 use crate::{Failure, calls::watch::Screen, output::print_error};
 
@@ -52,11 +53,14 @@ impl StopTimer {
         self.has_written = true;
         let was_published = file.is_published();
         write(file, rows, plan, screen).await;
-        if file.is_published() && !was_published {
-            let advice = cancel_advice(&rows.label.import);
-            print_error(&format!(
-                "The other rows will still be sent, and this command keeps waiting for them.\n{advice}"
-            ));
+        let is_first = file.is_published() && !was_published;
+        if let Some(note) = unsent_rows_note(plan) {
+            print_error(&note);
+        } else if is_first {
+            print_error("The other rows will still be sent, and this command keeps waiting for them.");
+        }
+        if is_first {
+            print_error(&cancel_advice(&rows.label.import));
         }
     }
 }
@@ -69,6 +73,18 @@ pub async fn write(file: &mut ResultsFile, rows: &Rows<'_>, plan: &Plan, screen:
     print_error(&message.unwrap_or_else(|failure| {
         format!("warning: the results so far were not written: {}", failure.message())
     }));
+}
+
+/// Says how many rows depend on the running command, as during a trial. `None` if the proxy has all rows.
+pub fn unsent_rows_note(plan: &Plan) -> Option<String> {
+    let unsent = plan.count(Action::Send);
+    (unsent > 0).then(|| {
+        format!(
+            "The proxy will send the rows that it has, but has not yet received the other {}. Keep this command running, \
+             or run it again later.",
+            format_rows(unsent)
+        )
+    })
 }
 
 /// Says how to keep the waiting rows of an import, such as `import/leads`, from being paid for twice.

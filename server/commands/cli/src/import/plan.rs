@@ -71,6 +71,8 @@ pub struct Entry {
     pub has_import_scoped_key: bool,
     /// The proxy will send the row in a batch with other rows.
     pub is_batched: bool,
+    /// The row's route caches responses.
+    pub is_cached: bool,
     /// The same request has failed in an earlier run.
     pub has_failed_before: bool,
     /// The row's call is `unknown`, and a repeat could undo a newer direct write.
@@ -115,6 +117,7 @@ impl Entry {
         replaces: None,
         has_import_scoped_key: false,
         is_batched: false,
+        is_cached: false,
         has_failed_before: false,
         is_overwritten: false,
         is_known_person: false,

@@ -3,10 +3,12 @@
 //! The `Plan` says what happens to each row of the file. The proxy adds an estimate of the quota and the time
 //! that this needs.
 
+use std::collections::HashSet;
+
 use serde::Serialize;
 use serde_json::json;
 use tollgate_presentation::text::thousands;
-use tollgate_proxy_api::imports::QuotaUse;
+use tollgate_proxy_api::imports::{CallKind, QuotaUse};
 
 use super::{
     decision::Action,
@@ -18,6 +20,9 @@ use crate::{Failure, Output, calls::text::seconds};
 
 /// The number of requests that are shown as examples.
 const SHOWN_REQUESTS: usize = 3;
+
+/// Repeated lookups get a warning if they are at least this many, and a tenth of the rows.
+const REPEATS_MIN: u64 = 10;
 
 /// The command's output. Scripts rely on its field names.
 #[derive(Serialize)]
@@ -70,6 +75,10 @@ pub async fn show(
     let proxy_findings = rows.estimate(example_calls, plan.requests()).await?.plan;
     let estimate = proxy_findings.as_ref().and_then(|findings| findings.estimate.as_ref());
 
+    let warnings =
+        [estimate.and_then(|estimate| estimate.warning.clone()), repeated_lookups_warning(rows, plan)?];
+    let warning = warnings.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"));
+
     let preview = Preview {
         rows: plan.entries.len(),
         rows_to_send: plan.count(Action::Send),
@@ -79,10 +88,36 @@ pub async fn show(
         first_requests: requests.collect(),
         uses: estimate.map_or(&[], |estimate| &estimate.uses),
         ends_in_seconds: estimate.map(|estimate| estimate.ends_in_seconds),
-        warning: estimate.and_then(|estimate| estimate.warning.as_deref()),
+        warning: warning.as_deref(),
         all_questions: questions(plan).iter().map(Question::text_with_flags).collect(),
     };
     output.print(|| text(&preview, unanswered_questions), || json!(preview))
+}
+
+/// Warns if many rows repeat the lookup of an earlier row, and no cache saves those calls.
+fn repeated_lookups_warning(rows: &Rows<'_>, plan: &Plan) -> Result<Option<String>, Failure> {
+    let mut lookups = HashSet::new();
+    let mut repeats = 0;
+    for keyed in rows.keyed()? {
+        let keyed = keyed?;
+        let entry = &plan.entries[keyed.index];
+        let is_lookup = matches!(entry.kind, CallKind::Lookup | CallKind::PaidLookup);
+        if entry.action == Action::Send
+            && is_lookup
+            && !entry.is_cached
+            && !lookups.insert(keyed.request.digest())
+        {
+            repeats += 1;
+        }
+    }
+    let are_many = repeats >= REPEATS_MIN.max(plan.count(Action::Send) / 10);
+    Ok(are_many.then(|| {
+        format!(
+            "{} make the same lookup as an earlier row, and each costs a call; to pay only once, give the path a route \
+             with `cache = \"1d\"` in the proxy's configuration",
+            format_rows(repeats)
+        )
+    }))
 }
 
 /// The first `SHOWN_REQUESTS` rows that the plan sends. A `KeyedRow` is a row with its request and its

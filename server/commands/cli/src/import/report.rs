@@ -31,6 +31,8 @@ use super::{
 };
 use crate::{Failure, calls::watch::Screen};
 
+const QUOTED_CHARACTERS_MAX: usize = 200;
+
 /// Whether the run had ended when its results were written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
@@ -56,10 +58,11 @@ pub async fn write(
     let mut writer =
         Results::begin(rows.sheet, fields, rows.label.to_string(), out).map_err(write_failure)?;
     let mut summary = Summary::default();
-    // Track the `--field`s that no response has, to warn about them. Leave out `id`: it is the default, and
-    // many responses lack it.
-    let mut missing_fields: Vec<_> = fields.iter().filter(|field| field.name() != "id").collect();
-    let wants_fields = !missing_fields.is_empty();
+    // Count the rows that have each `--field`, to warn about missing ones. Leave out `id`: it is the default,
+    // and many responses lack it.
+    let picked_fields: Vec<_> = fields.iter().filter(|field| field.name() != "id").collect();
+    let wants_fields = !picked_fields.is_empty();
+    let mut rows_by_field = vec![0; picked_fields.len()];
     // Results are fetched a chunk ahead, in the order of the rows. Each row that has a call takes the next
     // one from the front.
     let mut fetched = VecDeque::new();
@@ -76,16 +79,25 @@ pub async fn write(
             result = fetched.pop_front().flatten();
         }
         summary.add_age(entry, result.as_ref().map_or(plan.erased_age_seconds, |result| result.age_seconds));
-        let outcome = row_outcome(rows, &row, entry, result, wants_fields, stage)?;
-        if let Some(outcome) = &outcome {
-            missing_fields.retain(|field| !has_field(outcome, field));
+        let mut outcome = row_outcome(rows, &row, entry, result, wants_fields, stage)?;
+        if let Some(outcome) = &mut outcome {
+            let mut has_any_field = false;
+            for (field, count) in picked_fields.iter().zip(&mut rows_by_field) {
+                if has_field(outcome, field) {
+                    has_any_field = true;
+                    *count += 1;
+                }
+            }
+            if wants_fields && !has_any_field && outcome.state == "succeeded" && outcome.status.is_some() {
+                outcome.message = no_result_message(&outcome.body);
+                summary.without_fields += 1;
+            }
         }
         summary.add(&Entry { number: row.number, ..*entry }, outcome.as_ref());
         writer.add(&row, outcome.as_ref()).map_err(write_failure)?;
     }
-    if summary.count("succeeded") > 0 {
-        summary.missing_fields = missing_fields.iter().map(|field| field.name().to_owned()).collect();
-    }
+    summary.rows_by_field =
+        picked_fields.iter().map(|field| field.name().to_owned()).zip(rows_by_field).collect();
     let draft = writer.end().into_inner().map_err(|error| write_failure(error.into_error()))?;
     draft.sync_all().map_err(write_failure)?;
     Ok(summary)
@@ -105,6 +117,16 @@ async fn fetch_next_results(
 /// Whether the row's response, or its result from an earlier run, has the field.
 fn has_field(outcome: &Outcome, field: &Field) -> bool {
     field.is_in(&outcome.body) || outcome.earlier.get(field.name()).is_some()
+}
+
+/// The message of a success without any `--field`. The body may say why, as when the credits are spent.
+fn no_result_message(body: &str) -> String {
+    let mut message = "no result: the response has none of the fields".to_owned();
+    if !body.is_empty() {
+        message += ": ";
+        message.extend(body.chars().filter(|letter| !letter.is_control()).take(QUOTED_CHARACTERS_MAX));
+    }
+    message
 }
 
 /// Builds the outcome to write beside a row, or `None` if the row has no request. `result` is the result of

@@ -35,8 +35,10 @@ pub struct Summary {
     pub requests: u64,
     /// Whether the proxy has erased the call of some row during this run.
     pub has_expired_results: bool,
-    /// The names of the `--field`s that no response has.
-    pub missing_fields: Vec<String>,
+    /// The name of each `--field` other than `id`, and the number of rows that have it.
+    pub rows_by_field: Vec<(String, u64)>,
+    /// The rows that have succeeded with none of those fields.
+    pub without_fields: u64,
     /// The number of rows in each of `STATES`.
     by_state: BTreeMap<String, u64>,
     sent_now: u64,
@@ -149,7 +151,9 @@ impl Summary {
     }
 
     pub fn warn_about_missing_fields(&self) {
-        for name in &self.missing_fields {
+        let missing_fields =
+            self.rows_by_field.iter().filter(|(_, rows)| *rows == 0 && self.count("succeeded") > 0);
+        for (name, _) in missing_fields {
             eprintln!(
                 "warning: no response has the field for tollgate_{name}; `tollgate calls show` prints a response"
             );
@@ -183,6 +187,7 @@ impl Summary {
                 format_rows(self.without_result)
             ));
         }
+        lines.extend(self.advice_on_rows_without_fields(results));
         if let Some(age) = self.oldest_age_seconds {
             lines.push(format!(
                 "Earlier runs have looked up or updated {}, the oldest at least {} ago. --repeat sends them again.",
@@ -216,6 +221,20 @@ impl Summary {
         lines.join("\n")
     }
 
+    /// Says how to repeat the rows without a result. The fullest column tells them best from the other rows.
+    fn advice_on_rows_without_fields(&self, results: &Path) -> Option<String> {
+        let (field, _) = self.rows_by_field.iter().rev().max_by_key(|(_, rows)| *rows)?;
+        (self.without_fields > 0).then(|| {
+            format!(
+                "No --field came back for {}; tollgate_message has their responses. If they are lookups, you can repeat the \
+                 rows without tollgate_{field}: import {} in the same way, and add\n  \
+                 --skip-filled tollgate_{field} --repeat NEW_TAG -H 'Cache-Control: no-cache'",
+                format_rows(self.without_fields),
+                results.display()
+            )
+        })
+    }
+
     pub fn json(&self, consumer: &str, results: &Path) -> Value {
         let mut document = json!({
             "consumer": consumer,
@@ -223,6 +242,7 @@ impl Summary {
             "sent_now": self.sent_now,
             "sent_earlier": self.sent_earlier,
             "warnings": self.warnings,
+            "without_fields": self.without_fields,
             "oldest_age_seconds": self.oldest_age_seconds,
             "results": results.to_string_lossy(),
         });

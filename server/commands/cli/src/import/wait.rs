@@ -14,7 +14,7 @@ use tollgate_store::CallId;
 use super::{
     call_result::{is_unfinished, succeeded_without_warning},
     files::ResultsFile,
-    partial::StopTimer,
+    partial::{StopTimer, unsent_rows_note},
     plan::Plan,
     rows::Rows,
 };
@@ -24,6 +24,7 @@ use crate::{
         text::notes,
         watch::{POLL_EVERY, Screen, progress, sum},
     },
+    output::print_error,
 };
 
 /// Each poll asks about this many of the oldest unfinished calls.
@@ -84,6 +85,7 @@ pub async fn for_calls(
     let mut last_sendable_at = Instant::now();
     let mut stop_timer = StopTimer::start();
     let mut last_unfinished = 0;
+    let mut has_named_unsent_rows = false;
     loop {
         let backlogs = backlogs(rows, plan, screen).await?;
         let open_in_backlogs = sum(&backlogs, Backlog::open);
@@ -124,6 +126,10 @@ pub async fn for_calls(
             let forecast = describe(rows, open[0], screen).await?.map(|oldest| oldest.forecast);
             if stop_timer.is_long(forecast.as_ref()) {
                 stop_timer.write_results(file, rows, plan, screen).await;
+            } else if !has_named_unsent_rows && let Some(text) = unsent_rows_note(plan) {
+                has_named_unsent_rows = true;
+                screen.erase();
+                print_error(&text);
             }
         }
         sleep(poll_interval).await;
@@ -184,7 +190,7 @@ impl RejectionTimer {
 /// The backlogs that have the calls of the file's rows.
 pub async fn backlogs(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Result<Vec<Backlog>, Failure> {
     let query = [("consumer", "import/**".to_owned())];
-    let Backlogs { mut backlogs } =
+    let Backlogs { mut backlogs, .. } =
         screen.retry_while_unavailable(async || rows.proxy.get("/backlogs", &query).await).await?;
     backlogs.retain(|backlog| {
         rows.is_own_team(backlog.team.as_deref().unwrap_or(""))

@@ -48,6 +48,7 @@ impl Api<'_> {
             answer.demand = Some(call.demand.clone());
             answer.kind = Some(effects[index].kind);
             answer.runs_model = effects[index].runs_model;
+            answer.cached = effects[index].is_cached;
             answer.stuck = stuck[index].map(|id| id.to_string());
             let can_join_batch = call.batch.is_some();
             if can_join_batch {
@@ -151,6 +152,7 @@ pub(super) struct Effect {
     kind: CallKind,
     runs_model: bool,
     sets_fields: bool,
+    is_cached: bool,
 }
 
 impl Effect {
@@ -159,6 +161,7 @@ impl Effect {
             kind: kind_of(call),
             runs_model: call.params.usage.is_some(),
             sets_fields: call.only_sets_fields(),
+            is_cached: call.params.route.cache.is_some_and(|time| !time.is_zero()),
         }
     }
 }

@@ -251,7 +251,8 @@ impl Api<'_> {
             Some(json::BacklogLabels { resource, consumer, priority, team })
         };
         let backlogs = backlog::sum(self.deferred, &queues, self.upstreams, group);
-        Ok(Backlogs { backlogs: backlogs.iter().map(|(labels, sum)| json::backlog(labels, sum)).collect() })
+        let backlogs = backlogs.iter().map(|(labels, sum)| json::backlog(labels, sum)).collect();
+        Ok(Backlogs { backlogs, only_team: self.viewer.only_team().map(str::to_owned) })
     }
 
     /// Retries or cancels one call. Fails with 409 if the call's state does not allow that.

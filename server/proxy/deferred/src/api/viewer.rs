@@ -80,6 +80,12 @@ impl Viewer {
         Err(refusal)
     }
 
+    /// The team of the viewer's token, unless that token gives access to all teams.
+    pub fn only_team(&self) -> Option<&str> {
+        let bearer = self.bearer.as_ref()?;
+        (!bearer.has(Permission::Administration)).then_some(&self.team)
+    }
+
     /// Whether the viewer's token, if it has one, covers the resource.
     pub fn covers(&self, resource: &str) -> bool {
         self.bearer.as_ref().is_none_or(|bearer| bearer.covers(resource))

@@ -67,6 +67,7 @@ impl Survey<'_> {
                 .hash_one((&answer.resource, &answer.demand)),
             has_import_scoped_key,
             is_overwritten: answer.overwritten,
+            is_cached: answer.cached,
             is_batched: answer.batch_size.is_some(),
             has_failed_before: history.stored_call.is_some_and(|stored_call| {
                 stored_call.has_same_request && stored_call.state == CallState::Failed

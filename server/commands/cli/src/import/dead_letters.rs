@@ -1,0 +1,87 @@
+//! Finds the dead letters of earlier runs whose rows have now succeeded, and says how to cancel them.
+//!
+//! A corrected row has another request, so its old call stays a dead letter and keeps its alert. The advice
+//! names ids, because a filter would also discard the failed rows that nobody has corrected.
+
+use std::collections::{BTreeSet, HashMap};
+
+use tollgate_import::ListedState;
+use tollgate_proxy_api::calls::CallState;
+use tollgate_store::CallId;
+
+use super::{
+    decision::Action,
+    plan::Plan,
+    rows::{Rows, parse_call_id},
+};
+use crate::{Failure, calls::watch::Screen};
+
+const IDS_PER_COMMAND: usize = 100;
+
+/// `None` if there are no such dead letters.
+pub async fn advice(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Result<Option<String>, Failure> {
+    let (old_calls, new_calls): (Vec<_>, Vec<_>) = replaced_calls(rows, plan)?.into_iter().unzip();
+    let old_results =
+        screen.retry_while_unavailable(async || rows.results_without_bodies(&old_calls).await).await?;
+    let new_results =
+        screen.retry_while_unavailable(async || rows.results_without_bodies(&new_calls).await).await?;
+    let mut ids = Vec::new();
+    for (id, results) in old_calls.iter().zip(old_results.into_iter().zip(new_results)) {
+        if let (Some(old), Some(new)) = results
+            && old.state == CallState::Failed
+            && new.state == CallState::Succeeded
+        {
+            ids.push(id.to_string());
+        }
+    }
+    ids.dedup();
+    if ids.is_empty() {
+        return Ok(None);
+    }
+    let mut text =
+        "Rows that had failed have now succeeded. To end the alert about their old dead letters:".to_owned();
+    for chunk in ids.chunks(IDS_PER_COMMAND) {
+        text += &format!("\n  tollgate calls cancel {}", chunk.join(" "));
+    }
+    Ok(Some(text))
+}
+
+/// Pairs each call that earlier results list as not performed with the present call of its row.
+fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, CallId)>, Failure> {
+    let mut calls_by_request = HashMap::<_, Vec<CallId>>::new();
+    let mut calls_by_number = HashMap::<_, Vec<CallId>>::new();
+    for row in rows.archive.unperformed_rows() {
+        calls_by_request.entry(row.request).or_default().extend(row.call.parse::<CallId>().ok());
+        calls_by_number.entry(row.number).or_default().extend(row.call.parse::<CallId>().ok());
+    }
+    let mut pairs = BTreeSet::new();
+    if calls_by_number.is_empty() && !rows.listed_results.exist() {
+        return Ok(pairs);
+    }
+
+    // An edited row is known only by its number, and only if the rest of the list is the same.
+    let is_same_list =
+        !rows.listed_results.exist() && plan.missing_sent_rows == 0 && plan.count(Action::SentEarlier) > 0;
+    let mut edited_rows = Vec::new();
+    let mut unedited_calls = BTreeSet::new();
+    for keyed in rows.keyed()? {
+        let keyed = keyed?;
+        let entry = &plan.entries[keyed.index];
+        let (Action::SentNow | Action::SentEarlier, Some(new)) = (entry.action, entry.call) else { continue };
+        let mut old_calls = calls_by_request.remove(&Some(keyed.request.digest())).unwrap_or_default();
+        if let Some(listed) = keyed.listed_result.filter(|listed| listed.state == ListedState::NotPerformed) {
+            old_calls.extend(parse_call_id(&listed.call));
+        }
+        if old_calls.is_empty() && is_same_list && entry.action == Action::SentNow {
+            edited_rows.push((keyed.row.number, new));
+        }
+        unedited_calls.extend(old_calls.iter().copied());
+        pairs.extend(old_calls.into_iter().map(|old| (old, new)));
+    }
+    for (number, new) in edited_rows {
+        let old_calls = calls_by_number.remove(&number).unwrap_or_default();
+        pairs.extend(old_calls.into_iter().filter(|old| !unedited_calls.contains(old)).map(|old| (old, new)));
+    }
+    pairs.retain(|(old, new)| old != new);
+    Ok(pairs)
+}

@@ -1,0 +1,99 @@
+"""What an import and `calls status` say is true, and their advice can be followed."""
+
+import json
+import re
+import shlex
+from datetime import UTC, datetime
+
+import pytest
+
+from deferring import PATIENT
+from harness import eventually
+from importing import addresses
+from rig import ROOMY
+from upstream import window
+
+HOUR = 3600
+CACHED = '[[upstream.route]]\npath = "/cached/*"\ncache = "1d"'
+
+
+def schedule(opens_in_hours, closes_in_hours):
+    """A budget for imports. Its hours are whole, so each change comes up to an hour sooner."""
+    start, end = (f"{(datetime.now(UTC).hour + hours) % 24:02}:00" for hours in (opens_in_hours, closes_in_hours))
+    hours = f'{{ open = [{{ from = "{start}", to = "{end}" }}] }}'
+    return f'budget = [{{ name = "night", consumers = ["import/*"], schedule = {hours} }}]\n'
+
+
+def preview(importer, *flags, **places):
+    return json.loads(importer.run(0, "--dry-run", "--output=json", *flags, **places))
+
+
+def test_an_import_at_a_closed_schedule_names_the_wait_and_the_rows_that_it_holds(importer):
+    calls = importer.start(definition=PATIENT + schedule(7, 13) + ROOMY).calls
+    importer.write("email", *addresses(30))
+    planned = preview(importer)
+    assert planned["ends_in_seconds"] > 5 * HOUR
+    assert "`night` is closed" in planned["warning"]
+
+    process = importer.spawn()
+    assert any("not yet received the other 10 rows" in line for line in process.stderr)
+    assert eventually(lambda: (calls.backlog("import/contacts")["ends_in_seconds"] or 0) > 5 * HOUR)
+    assert "only the rows that the proxy has received" in calls.run("status").stdout
+
+
+def test_a_dry_run_names_a_pause_and_a_schedule_that_closes_first(rig, importer):
+    importer.start(definition=PATIENT + schedule(-2, 3) + window("hourly", 2, "1h"))
+    importer.write("email", *addresses(30))
+    assert "`night` closes in" in preview(importer)["warning"]
+    importer.write("email", *addresses(1))
+    assert "night" not in str(preview(importer)["warning"])
+    rig.cluster.command("resource", "pause", rig.resource, "--for=30m")
+    planned = preview(importer)
+    assert planned["ends_in_seconds"] > 20 * 60
+    assert "paused for another" in planned["warning"]
+
+
+def test_lookups_without_a_result_are_marked_and_can_be_repeated_past_the_cache(importer):
+    vendor = importer.start(definition=PATIENT + ROOMY, config=CACHED).calls.vendor
+    vendor.script = lambda call: call.answer(b'{"result": "ok"}' if call.path.endswith("a") else b'{"note": "no credits"}')
+    importer.write("name", "a", "b", "c")
+    lookup = ("-XGET", "--field=result")
+    output = importer.run(0, *lookup, path="/cached/{name}")
+    assert "No --field came back for 2 rows" in output
+    assert importer.column("tollgate_state") == ["succeeded"] * 3
+    assert ["no credits" in message for message in importer.column("tollgate_message")] == [False, True, True]
+
+    vendor.script = lambda call: call.answer(b'{"result": "later"}')
+    [advice] = re.findall(r"--skip-filled .*", output)
+    importer.run(0, *lookup, *shlex.split(advice), file="contacts.results.csv", path="/cached/{name}")
+    assert importer.column("tollgate_result", "contacts.results.2.csv") == ["ok", "later", "later"]
+    assert len(vendor.calls) == 5
+
+
+def test_a_dry_run_warns_of_repeated_lookups_unless_they_are_cached(importer):
+    importer.start(definition=PATIENT + ROOMY, config=CACHED)
+    importer.write("name,company", *(f"person{n},company{n % 2}" for n in range(12)))
+    assert "10 rows make the same lookup" in preview(importer, "-XGET", path="/paid/{company}")["warning"]
+    assert preview(importer, "-XGET", path="/cached/{company}")["warning"] is None
+    assert preview(importer, "-XGET", path="/paid/{name}")["warning"] is None
+
+
+@pytest.mark.parametrize("file", ["contacts.csv", "contacts.results.csv"])
+def test_the_advice_cancels_only_the_dead_letters_of_corrected_rows(importer, file):
+    calls = importer.start(definition=PATIENT + ROOMY).calls
+    calls.vendor.script = lambda call: call.answer(b"{}", 400 if b"wrong" in call.body else 200)
+    importer.write("email", "a@x", "b@wrong", "c@wrong")
+    assert "calls cancel" not in importer.run(1)
+    edited = importer.directory / file
+    edited.write_text(edited.read_text().replace("b@wrong", "b@x").replace("c@wrong", "c@still.wrong"))
+    corrected = importer.column("tollgate_call")[1]
+    assert re.findall(r"calls cancel (.*)", importer.run(1, file=file)) == [corrected]
+    calls.command("cancel", corrected)
+
+
+def test_a_token_that_sees_only_its_team_is_not_told_that_no_calls_are_stored(rig, calls):
+    calls.start()
+    calls.defer()
+    reader = rig.token("reader", "--resource=**", "--allow=reading")
+    assert "sees only the calls of its team" in calls.run("status", token=reader).stdout
+    assert "no deferred calls are stored" in calls.run("status", "--consumer=other").stdout
