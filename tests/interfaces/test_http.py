@@ -6,7 +6,9 @@ import subprocess
 import sys
 import threading
 import time
+from email.utils import formatdate
 
+import pytest
 import requests
 
 from fixtures.limits import daily, slots
@@ -51,6 +53,30 @@ def test_a_permit_is_acquired_and_released_over_http(cluster, create):
     assert waited[0].json()["decision"] == "granted"
     assert post(first, f"/v1/permits/{waited[0].json()['permit_id']}/release").status_code == 200
     assert post(first, f"/v1/permits/{permit}/release").status_code == 409
+
+
+@pytest.mark.parametrize("route", ["/v1/permits/{permit_id}/release", "/tollgate.v1.PermitService/ReleasePermit", "/v1/feedback"])
+def test_a_reported_header_may_be_a_list_or_null(cluster, create, route):
+    name, node = create(slots(2)), cluster.nodes[0]
+    permit = post(node, "/v1/permits", resource=name).json()["permit_id"]
+
+    def report(headers):
+        resource = {"resource": name} if route == "/v1/feedback" else {}
+        return post(node, route.format(permit_id=permit), permit_id=permit, feedback={"status": 429, "headers": headers}, **resource)
+
+    refused = report({"vary": ["origin", {}]})
+    assert refused.status_code == 400 and 'feedback.headers[\\"vary\\"][1]' in refused.text, refused.text
+    # The date is valid only if its two parts are joined with a comma.
+    accepted = report({"Retry-After": formatdate(time.time() + 1800, usegmt=True).split(", "), "age": [0], "ratelimit": None, "date": []})
+    assert accepted.status_code == 200, accepted.text
+    denied = post(node, "/v1/permits", resource=name).json()
+    assert denied["reason"] == "paused" and denied["retry_after_seconds"] > PATIENCE_S, denied
+
+
+def test_a_header_stays_a_string_in_the_openapi_document(cluster):
+    document = requests.get(f"http://{cluster.nodes[0].client}/openapi.json", timeout=PATIENCE_S).json()
+    header = document["components"]["schemas"]["VendorFeedback"]["properties"]["headers"]["additionalProperties"]
+    assert (header["type"], header["x-also-accepts"]) == ("string", ["integer", "array", "null"])
 
 
 def test_unanswered_tries_keep_their_slots_and_their_retry_waits(cluster, create):

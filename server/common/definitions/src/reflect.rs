@@ -64,6 +64,11 @@ pub fn is_duration(field: &FieldDescriptor) -> bool {
     matches!(field.kind(), Kind::Message(descriptor) if descriptor.full_name() == DURATION)
 }
 
+/// Whether the field is a map of HTTP headers.
+pub fn is_headers(field: &FieldDescriptor) -> bool {
+    field.full_name() == "tollgate.v1.VendorFeedback.headers"
+}
+
 /// The word for a value of an enum: `PRIORITY_HIGH` of `Priority` is `high`.
 pub fn short_enum_name(descriptor: &EnumDescriptor, name: &str) -> String {
     // The first value, such as `PRIORITY_UNSPECIFIED`, shows the prefix of all values.

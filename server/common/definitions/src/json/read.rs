@@ -1,6 +1,6 @@
 //! Reads any message of the API from JSON, in the forms that programs and people write: names as in the
-//! `.proto` or in camel case, durations as `"25s"` or a number of seconds, enum words in any letter case, and
-//! numbers in quotes.
+//! `.proto` or in camel case, durations as `"25s"` or a number of seconds, enum words in any letter case,
+//! numbers in quotes, and HTTP headers with a list of values.
 
 use std::{collections::HashMap, fmt};
 
@@ -11,7 +11,7 @@ use super::values::Shown;
 use crate::{
     message::{Fields, Invalid},
     nearest,
-    reflect::{DURATION, is_duration, oneof},
+    reflect::{DURATION, is_duration, is_headers, oneof},
 };
 
 /// How to read a string in a field of bytes.
@@ -161,11 +161,33 @@ impl Reader {
         let kind = entry.map_entry_value_field().kind();
         let mut map = HashMap::with_capacity(entries.len());
         for (key, json) in entries {
-            if let Some(value) = self.value(&kind, json, FieldPath::Entry(&place, key)) {
+            let place = FieldPath::Entry(&place, key);
+            let value =
+                if is_headers(field) { self.header(json, place) } else { self.value(&kind, json, place) };
+            if let Some(value) = value {
                 map.insert(MapKey::String(key.clone()), value);
             }
         }
         Some(Value::Map(map))
+    }
+
+    /// Reads a header as HTTP libraries give it: one value, a list of values, or null if it is missing. A
+    /// list is joined with commas, as in RFC 9110, section 5.3.
+    fn header(&mut self, json: &Json, place: FieldPath<'_>) -> Option<Value> {
+        let items = match json {
+            Json::Null => return None,
+            Json::Array(items) => items,
+            _ => return self.value(&Kind::String, json, place),
+        };
+        let mut values = Vec::new();
+        for (index, item) in items.iter().enumerate() {
+            if let Some(Value::String(value)) =
+                self.value(&Kind::String, item, FieldPath::Item(&place, index))
+            {
+                values.push(value);
+            }
+        }
+        if values.is_empty() { None } else { Some(Value::String(values.join(", "))) }
     }
 }
 

@@ -45,6 +45,12 @@ pub fn value(mut schema: Value) -> Value {
     schema
 }
 
+/// Widens the schema of an HTTP header's value to a list of values, and to null for a missing header.
+pub fn header(schema: &mut Value) {
+    let types = schema["type"].as_array_mut().expect("a string's schema has been widened");
+    types.extend(["array".into(), "null".into()]);
+}
+
 /// Widens an optional field's schema to accept an empty string, and also `null` in a JSON body. In a URL,
 /// `null` is ordinary text.
 pub fn optional(mut schema: Value, location: Location) -> Value {

@@ -4,7 +4,7 @@ use prost_reflect::{
     DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor,
 };
 use serde_json::{Map, Value, json};
-use tollgate_definitions::reflect::{is_duration, short_enum_name};
+use tollgate_definitions::reflect::{is_duration, is_headers, short_enum_name};
 
 use super::{
     bounds::{self, Bounds},
@@ -118,6 +118,9 @@ fn field_schema(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
         }),
         _ => value_schema(field, field_bounds, schemas),
     };
+    if is_headers(field) {
+        lenient::header(&mut schema["additionalProperties"]);
+    }
     schema["description"] = comment(&field.parent_file(), field.path()).into();
     without_nulls(schema)
 }
