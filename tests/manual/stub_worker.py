@@ -1,4 +1,4 @@
-"""Runs the Java or Python sample against a mock vendor that responds only when the test says so."""
+"""Runs a sample worker against a mock vendor that responds only when the test says so."""
 
 import os
 import queue
@@ -13,6 +13,7 @@ from tollgate.v1 import resource_pb2
 from fixtures.cluster import until_answered
 from fixtures.limits import daily, seconds, slots
 from harness import PATIENCE_S, eventually
+from harness.sandbox import ROOT
 
 PATH = "/contacts?limit=1"
 LEASE_S = 24  # A renewal has two thirds of the lease to find a new leader, which must be ample on a busy machine.
@@ -22,7 +23,7 @@ WAIT_S = 2 * PATIENCE_S  # Longer than the samples retry, and shorter than they 
 class Call(ExitStack):
     """One run of a sample, with its own vendor. Both end with the `with` block."""
 
-    def __init__(self, worker, nodes, resource):
+    def __init__(self, worker, nodes, resource, *operation):
         super().__init__()
         vendor = self.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Vendor))
         vendor.requests = self.requests = []
@@ -31,9 +32,9 @@ class Call(ExitStack):
         threading.Thread(target=vendor.serve_forever, daemon=True).start()
         self.callback(vendor.shutdown)
         environment = os.environ | {"TOLLGATE_NODES": ",".join(node.client for node in nodes), "VENDOR_TOKEN": "token"}
-        command = [*worker, resource, f"http://127.0.0.1:{vendor.server_port}{PATH}"]
+        command = [*worker, resource, f"http://127.0.0.1:{vendor.server_port}{PATH}", *operation]
         self.process = self.enter_context(
-            subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+            subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         )
         self.callback(self.process.kill)
         self.errors = ""
@@ -42,8 +43,8 @@ class Call(ExitStack):
         assert eventually(lambda: self.requests or self.process.poll() is not None, WAIT_S)
         assert self.requests, self.process.communicate()
 
-    def respond(self, status, headers=None):
-        self.responses.put((status, headers or {}))
+    def respond(self, status, headers=None, body=b""):
+        self.responses.put((status, headers or {}, body))
 
     def result(self):
         """The exit status and output of the worker, which must have called the vendor exactly once."""
@@ -59,15 +60,18 @@ class Vendor(BaseHTTPRequestHandler):
             if select.select([self.connection], [], [], 0.1)[0]:  # The worker sends nothing more, so this is the end of the stream.
                 self.server.hung_up.set()
                 return
-        status, headers = self.server.responses.get()
+        status, headers, body = self.server.responses.get()
         self.send_response(status)
-        for name, value in {"Content-Length": "0", **headers}.items():
+        for name, value in {"Content-Length": str(len(body)), **headers}.items():
             self.send_header(name, value)
         self.end_headers()
+        self.wfile.write(body)
 
 
-def create_resource(cluster, name, lease=LEASE_S):
-    resource = resource_pb2.Resource(name=name, limits=[slots(1, lease=lease), daily(100)], dispatch_tolerance=seconds(5))
+def create_resource(cluster, name, lease=LEASE_S, **fields):
+    """Without a lease, the resource has no slots."""
+    limits = [slots(1, lease=lease), daily(100)] if lease else [daily(100)]
+    resource = resource_pb2.Resource(name=name, limits=limits, dispatch_tolerance=seconds(5), **fields)
     cluster.leader().resources.CreateResource(resource_pb2.CreateResourceRequest(resource=resource), timeout=PATIENCE_S)
 
 

@@ -1,7 +1,9 @@
-"""The commands of the guide for other languages, after those of the quickstart. test_programs.py tests its samples through failures."""
+"""The code of the guide for other languages, and of the protocol's page. test_programs.py tests the samples through failures."""
 
 import asyncio
 import runpy
+import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import pytest
@@ -10,19 +12,38 @@ from tollgate.v1 import permit_pb2
 from fixtures.cluster import Cluster, until_answered
 from harness.sandbox import ROOT, Sandbox, blocks
 from stub_worker import WAIT_S, create_resource, held
-from test_manual import MOCK_VENDOR, UP, Reader
+from test_manual import Reader
 
-GUIDE = blocks("docs/guides/other-languages.md")
+[SETUP, SESSION, CHANNEL, _] = [block for _, block in blocks("docs/guides/other-languages.md")]
+[GIVE_BACK] = [block for language, block in blocks("docs/reference/protocol.md") if language == "python"]
 
 
 def test_the_sample_runs_as_the_guide_says(tmp_path):
-    [_, (_, setup), (_, session)] = [block for block in GUIDE if block[0] != "python"]
     with Sandbox(tmp_path) as sandbox:
         (tmp_path / "proto").symlink_to(ROOT / "proto")
         reader = Reader(sandbox)
-        reader.script(f"{UP}\n{MOCK_VENDOR}")
-        reader.script(setup.removeprefix("pip install grpcio-tools httpx\n"))  # The tests' environment has both.
-        reader.session(session)
+        reader.script(SETUP.replace("pip install grpcio-tools httpx\n", ""))  # The tests' environment has both.
+        reader.session(SESSION)
+
+
+def test_the_short_worker_has_the_channel_of_the_guide():
+    options = CHANNEL[CHANNEL.index("NODES = ") : CHANNEL.index("stub = ")]
+    assert options in (ROOT / "docs/examples/workers/python/short_worker.py").read_text()
+
+
+def test_the_channel_leaves_a_frozen_follower(monkeypatch):
+    with Cluster() as cluster, ThreadPoolExecutor(6) as pool:
+        create_resource(cluster, "vendor/one", lease=None)
+        stub = run_guide_code(cluster, monkeypatch)["stub"]
+
+        def acquire(request_id):
+            request = permit_pb2.AcquirePermitRequest(resource="vendor/one", request_id=request_id)
+            return stub.AcquirePermit(request, timeout=WAIT_S).HasField("granted")
+
+        # After these requests the channel has connected to every node, so it sends two of the next six to the frozen one.
+        assert all(acquire(f"before-{number}") for number in range(20))
+        cluster.followers()[0].process.send_signal(signal.SIGSTOP)
+        assert all(pool.map(acquire, (f"after-{number}" for number in range(6))))
 
 
 def test_the_guide_code_releases_a_cancelled_permit_before_and_after_a_failover(monkeypatch):
@@ -30,9 +51,7 @@ def test_the_guide_code_releases_a_cancelled_permit_before_and_after_a_failover(
         create_resource(cluster, "vendor/one", lease=300)
         leader = cluster.leader()
         survivor = cluster.followers()[0]
-        monkeypatch.setenv("TOLLGATE_NODES", ",".join(node.client for node in cluster.nodes))
-        guide = {}
-        exec("\n".join(code for language, code in GUIDE if language == "python"), guide)
+        guide = run_guide_code(cluster, monkeypatch)
 
         for request_id in ("three-nodes", "two-nodes"):
             request = permit_pb2.AcquirePermitRequest(resource="vendor/one", request_id=request_id, max_wait={"seconds": 30})
@@ -43,6 +62,15 @@ def test_the_guide_code_releases_a_cancelled_permit_before_and_after_a_failover(
             assert not held(survivor, "vendor/one")
             if leader.alive():
                 leader.kill()
+
+
+def run_guide_code(cluster, monkeypatch):
+    """Returns the names that the Python blocks of the guide and of the protocol's page define."""
+    monkeypatch.setenv("TOLLGATE_NODES", cluster.addresses)
+    monkeypatch.chdir(ROOT)
+    names = {}
+    exec(CHANNEL + GIVE_BACK, names)
+    return names
 
 
 def test_the_python_worker_releases_a_permit_granted_during_cancellation(cluster, monkeypatch):

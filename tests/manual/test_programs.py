@@ -1,10 +1,12 @@
 """The sample programs and files that the manual names, against real nodes. test_manual.py runs its pages."""
 
 import asyncio
+import functools
 import json
 import math
 import os
 import pathlib
+import re
 import runpy
 import shutil
 import signal
@@ -12,19 +14,24 @@ import socket
 import subprocess
 import sys
 from collections import deque
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import grpc
 import pytest
 from tollgate.v1 import permit_pb2, resource_pb2
 
 from fixtures.cluster import Cluster, until_answered
+from fixtures.limits import seconds
 from fixtures.projects import BUILD, JVM_FLAGS, PROTOS, build
 from harness import eventually, free_ports, stopping
 from harness.sandbox import ROOT, blocks
 from stub_worker import PATH, WAIT_S, Call, create_resource, held
 
 WORKERS = ROOT / "docs/examples/workers"
+SHORT_WORKERS = ["short-python", "go", "node"]
+COMPLETE_WORKERS = ["python", "java"]
+ALL_WORKERS = SHORT_WORKERS + COMPLETE_WORKERS
+HTTP_SAMPLE = blocks("docs/guides/other-languages.md")[-1][1]
 DONE = "call HubSpot now\n"
 # Optimising gRPC would take longer than the run. The standard library keeps its flags, so that it comes from Go's cache.
 GO_FLAGS = ["-gcflags=google.golang.org/...=-N -l -dwarf=false", "-gcflags=golang.org/...=-N -l -dwarf=false", "-ldflags=-w"]
@@ -53,10 +60,6 @@ def beside_dev(tmp_path_factory):
             dev.terminate()
 
 
-def check(ended):
-    assert ended.stdout.endswith(DONE), ended.stdout + ended.stderr[-3000:]
-
-
 def test_the_example_preset_is_valid(beside_dev):
     ended = beside_dev(os.environ["TOLLGATE"], "preset", "check", "deploy/preset.example.toml")
     assert ended.returncode == 0, ended.stderr
@@ -73,34 +76,115 @@ def test_the_backup_can_be_applied(beside_dev, tmp_path):
     assert "hubspot/acme" in ended.stdout
 
 
-def test_the_nodejs_example_worker_runs(beside_dev):
-    directory = build(WORKERS / "node", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
-    check(beside_dev("node", str(directory / "worker.js")))
-
-
-def test_the_go_example_worker_runs(beside_dev):
-    generate = [sys.executable, "-m", "grpc_tools.protoc", "-I", str(ROOT / "proto"), "--go_out=.", "--go-grpc_out=."]
-    directory = build(
-        WORKERS / "go",
-        # The generators are tools in go.mod, so they share one compiled version of protobuf with the worker.
-        ["go", "install", *GO_FLAGS, "tool"],
-        [*generate, *PROTOS],
-        ["go", "build", *GO_FLAGS, "-o", "worker", "."],
-    )
-    check(beside_dev(str(directory / "worker")))
-
-
-@pytest.fixture(scope="module", params=["python", "java"])
-def worker(request):
-    """The command of a sample that follows every step of docs/guides/other-languages.md."""
-    if request.param == "python":
+@functools.cache
+def sample(name):
+    """Builds a sample worker, and returns its command."""
+    if name == "python":
         return [sys.executable, str(WORKERS / "python" / "worker.py")]
+    if name == "short-python":
+        return [sys.executable, str(WORKERS / "python" / "short_worker.py")]
+    if name == "node":
+        directory = build(WORKERS / "node", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
+        return ["node", str(directory / "worker.js")]
+    if name == "go":
+        generate = [sys.executable, "-m", "grpc_tools.protoc", "-I", str(ROOT / "proto"), "--go_out=.", "--go-grpc_out=."]
+        directory = build(
+            WORKERS / "go",
+            # The generators are tools in go.mod, so they share one compiled version of protobuf with the worker.
+            ["go", "install", *GO_FLAGS, "tool"],
+            [*generate, *PROTOS],
+            ["go", "build", *GO_FLAGS, "-o", "worker", "."],
+        )
+        return [str(directory / "worker")]
     sources = BUILD / "java" / "src" / "main"
     shutil.copytree(ROOT / "proto/tollgate/v1", sources / "protobuf/tollgate/v1", dirs_exist_ok=True)
     (sources / "java").mkdir(exist_ok=True)
     shutil.copy(WORKERS / "java" / "Worker.java", sources / "java")
     directory = build(WORKERS / "java", ["mvn", "--quiet", "--batch-mode", "compile"])
     return ["java", *JVM_FLAGS, "-cp", f"{directory}/target/classes:{directory}/target/dependency/*", "Worker"]
+
+
+@pytest.fixture(scope="module")
+def short_scenarios(cluster):
+    """Runs the scenarios of all short workers at once, because they mostly wait for keepalive or a lease."""
+    with ThreadPoolExecutor() as pool:
+        builds = {name: pool.submit(sample, name) for name in SHORT_WORKERS}
+        wait(builds.values())
+
+        def run(name, scenario, *arguments):
+            scenario(builds[name].result(), *arguments)  # This raises the build's skip, if a tool is missing.
+
+        return {
+            name: {
+                "failover": pool.submit(run, name, survive_a_frozen_and_a_killed_leader),
+                "lease": pool.submit(run, name, reach_the_end_of_the_lease, cluster, f"lease/{name}"),
+            }
+            for name in SHORT_WORKERS
+        }
+
+
+@pytest.mark.parametrize("name", SHORT_WORKERS)
+def test_a_short_worker_survives_a_frozen_and_a_killed_leader(short_scenarios, name):
+    short_scenarios[name]["failover"].result()
+
+
+@pytest.mark.parametrize("name", SHORT_WORKERS)
+def test_a_short_worker_ends_its_call_with_its_lease(short_scenarios, name):
+    short_scenarios[name]["lease"].result()
+
+
+@pytest.mark.parametrize("name", ALL_WORKERS)
+def test_a_worker_reports_its_route_and_the_body_of_an_error(cluster, name):
+    plain, salesforce = f"route/{name}", f"body/{name}"
+    create_resource(cluster, plain)
+    create_resource(cluster, salesforce, feedback={"vendor": "salesforce"})
+    with Call(sample(name), cluster.nodes, plain) as first, Call(sample(name), cluster.nodes, salesforce) as second:
+        first.respond(429, {"Retry-After": "3600"})
+        second.respond(403, {"Retry-After": "3600"}, b'[{"errorCode": "REQUEST_LIMIT_EXCEEDED", "message": "TotalRequests Limit exceeded."}]')
+        assert (first.result(), second.result()) == ((0, "429\n"), (0, "403\n")), first.errors + second.errors
+    assert acquire(cluster.leader(), plain).denied.calls.operation == "GET /contacts"
+    assert acquire(cluster.leader(), salesforce).denied.reason == permit_pb2.DENIAL_REASON_PAUSED
+
+
+@pytest.mark.parametrize("name", ALL_WORKERS)
+def test_the_refusal_of_a_slow_call_holds_only_its_operation(cluster, name):
+    resource, node = f"slow/{name}", cluster.leader()
+    create_resource(cluster, resource, lease=None, settle_within=seconds(0.2))
+    with Call(sample(name), cluster.nodes, resource, "export") as call:
+        call.wait_for_request()
+        # The witness is younger than the worker's permit, so it ends later.
+        witness = acquire(node, resource).granted.permit_id
+        assert eventually(lambda: has_ended(node, witness))
+        call.respond(429, {"Retry-After": "3600"})
+        assert call.result() == (0, "429\n"), call.errors
+    assert acquire(node, resource, "export").denied.reason == permit_pb2.DENIAL_REASON_PAUSED, "the feedback was lost"
+    assert acquire(node, resource, "search").HasField("granted")
+
+
+@pytest.mark.parametrize("name", ALL_WORKERS)
+def test_a_worker_keeps_its_slot_only_if_the_vendor_may_still_be_working(cluster, name):
+    resource, node = f"broken/{name}", cluster.leader()
+    create_resource(cluster, resource, lease=300)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        environment = os.environ | {"TOLLGATE_NODES": cluster.addresses, "VENDOR_TOKEN": "token"}
+        command = [*sample(name), resource, f"http://127.0.0.1:{closed.getsockname()[1]}/"]
+        errors = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=WAIT_S).stderr
+    assert re.search("ConnectE|ECONNREFUSED|dial tcp", errors), errors
+    assert not held(node, resource)
+
+    with Call(sample(name), cluster.nodes, resource) as call:
+        call.respond(200, {"Content-Length": "10"})  # The connection closes before the body.
+        assert call.result() == (1, ""), call.errors
+    request = resource_pb2.GetResourceUsageRequest(name=resource)
+    assert node.resources.GetResourceUsage(request, timeout=WAIT_S).held[0].HasField("free_in")
+    assert "could not re" not in call.errors
+
+
+@pytest.fixture(scope="module", params=COMPLETE_WORKERS)
+def worker(request):
+    """The command of a sample that renews its lease."""
+    return sample(request.param)
 
 
 @pytest.fixture(scope="module")
@@ -130,24 +214,6 @@ def test_a_worker_keeps_reconnecting_during_an_outage(scenarios):
     scenarios["broken_node"].result()
 
 
-def test_a_worker_keeps_its_slot_only_if_the_vendor_may_still_be_working(worker):
-    with Cluster(ports=free_ports(nodes=1)) as cluster, socket.socket() as closed:
-        create_resource(cluster, "vendor/broken", lease=300)
-        closed.bind(("127.0.0.1", 0))
-        environment = os.environ | {"TOLLGATE_NODES": cluster.leader().client, "VENDOR_TOKEN": "token"}
-        command = [*worker, "vendor/broken", f"http://127.0.0.1:{closed.getsockname()[1]}/"]
-        assert "ConnectE" in subprocess.run(command, env=environment, capture_output=True, text=True, timeout=WAIT_S).stderr
-        assert not held(cluster.leader(), "vendor/broken")
-
-        call = cluster.enter_context(Call(worker, cluster.nodes, "vendor/broken"))
-        call.respond(200, {"Content-Length": "10"})  # The connection closes before the body.
-        assert call.result() == (1, ""), call.errors
-        assert held(cluster.leader(), "vendor/broken")
-        request = resource_pb2.GetResourceUsageRequest(name="vendor/broken")
-        assert cluster.leader().resources.GetResourceUsage(request, timeout=WAIT_S).held[0].HasField("free_in")
-        assert "could not re" not in call.errors
-
-
 def test_concurrent_calls_of_the_python_worker_leave_a_dead_node():
     tried = []
 
@@ -160,11 +226,43 @@ def test_concurrent_calls_of_the_python_worker_leave_a_dead_node():
         return node
 
     async def run():
-        sample = runpy.run_path(str(WORKERS / "python" / "worker.py"))["Worker"](None)
-        sample.nodes = deque(["dead", "second", "third"])
-        return await asyncio.gather(*(sample.retry(attempt, math.inf) for _ in range(3)))
+        worker = runpy.run_path(str(WORKERS / "python" / "worker.py"))["Worker"](None)
+        worker.nodes = deque(["dead", "second", "third"])
+        return await asyncio.gather(*(worker.retry(attempt, math.inf) for _ in range(3)))
 
     assert asyncio.run(run()) == ["second"] * 3
+
+
+def survive_a_frozen_and_a_killed_leader(worker):
+    with Cluster() as cluster:
+        for failure in (signal.SIGSTOP, signal.SIGKILL):
+            running, starting = f"running/{failure.value}", f"starting/{failure.value}"
+            create_resource(cluster, running, lease=300)
+            create_resource(cluster, starting, lease=300)
+            first = cluster.enter_context(Call(worker, cluster.nodes, running))
+            first.wait_for_request()
+            leader = cluster.leader()
+            survivor = next(node for node in cluster.nodes if node is not leader)
+            leader.process.send_signal(failure)
+
+            first.respond(429, {"Retry-After": "3600"})
+            second = cluster.enter_context(Call(worker, cluster.nodes, starting))
+            second.respond(200)
+            assert first.result() == (0, "429\n"), first.errors
+            assert second.result() == (0, "200\n"), second.errors
+            assert not held(survivor, running) and not held(survivor, starting), first.errors + second.errors
+            assert acquire(survivor, running).denied.reason == permit_pb2.DENIAL_REASON_PAUSED, "the feedback was lost"
+            if failure == signal.SIGSTOP:
+                leader.process.send_signal(signal.SIGCONT)
+                held(leader, running)  # The old leader answers only once it follows the new one.
+
+
+def reach_the_end_of_the_lease(worker, cluster, resource):
+    create_resource(cluster, resource, lease=10)
+    with Call(worker, cluster.nodes, resource) as call:
+        assert call.hung_up.wait(WAIT_S), "the call continued without a lease"
+        assert call.result() == (1, ""), call.errors
+        assert "could not re" not in call.errors
 
 
 def outlast_a_lease(worker, failure):
@@ -230,14 +328,32 @@ def close_every_connection(worker):
                 node.accept()[0].close()
 
 
-def acquire(node, resource):
-    request = permit_pb2.AcquirePermitRequest(resource=resource, request_id=f"test-{resource}", path=PATH)
+def acquire(node, resource, operation=""):
+    request = permit_pb2.AcquirePermitRequest(resource=resource, operation=operation, request_id=f"test-{resource}-{operation}", path=PATH)
     return until_answered(lambda: node.permits.AcquirePermit(request, timeout=5))
 
 
+def has_ended(node, permit_id):
+    """Whether a permit without slots has ended. Its renewal fails either way."""
+    with pytest.raises(grpc.RpcError) as failure:
+        node.permits.RenewPermit(permit_pb2.RenewPermitRequest(permit_id=permit_id), timeout=WAIT_S)
+    return "PERMIT_ENDED" in str(failure.value.trailing_metadata())
+
+
 def test_the_plain_http_sample_acquires_and_releases_a_permit(beside_dev):
-    done = beside_dev("sh", "-c", blocks("docs/guides/other-languages.md")[0][1])
-    assert done.returncode == 0 and done.stdout.startswith(DONE), done
+    done = beside_dev("sh", "-c", HTTP_SAMPLE)
+    assert done.returncode == 0 and done.stdout.startswith(DONE) and "held_for" in done.stdout, done
+
+
+def test_the_plain_http_sample_reports_the_refusal_of_a_slow_call(cluster):
+    node = cluster.leader()
+    create_resource(cluster, "slow/http", lease=None, settle_within=seconds(0))  # Every permit ends at once.
+    script = HTTP_SAMPLE.replace("127.0.0.1:7600", node.client).replace("hubspot/acme", "slow/http")
+    script = script.replace('"status": 200', '"status": 429, "headers": {"retry-after": "3600"}')
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, timeout=WAIT_S)
+    assert done.returncode == 0 and "409" in done.stderr, done
+    assert acquire(node, "slow/http", "search").denied.reason == permit_pb2.DENIAL_REASON_PAUSED
+    assert acquire(node, "slow/http", "export").HasField("granted")
 
 
 def test_each_field_in_the_openapi_document_has_one_type(beside_dev):

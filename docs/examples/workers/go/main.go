@@ -1,60 +1,163 @@
-// Asks for a permit with generated stubs instead of the client. Generate the stubs with:
+// Calls a vendor under a permit. gRPC chooses the node and retries. The lease is never renewed, so the call must end within it.
 //
-//	go install google.golang.org/protobuf/cmd/protoc-gen-go@latest
-//	go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@latest
-//	protoc -I proto --go_out=. --go-grpc_out=. proto/tollgate/v1/*.proto
+// Usage, beside the directory proto: worker RESOURCE URL [OPERATION]. VENDOR_TOKEN is sent to the vendor. Generate the stubs with:
+//
+//	go install tool
+//	protoc -I PROTO --go_out=. --go-grpc_out=. PROTO/tollgate/v1/*.proto
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"log"
+	"net"
+	"net/http"
+	"os"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	_ "google.golang.org/grpc/health" // Without this import, gRPC ignores the service config's health check.
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "worker/tollgate/v1"
 )
 
-const retries = `{"methodConfig": [{
-	"name": [{"service": "tollgate.v1.PermitService"}],
-	"retryPolicy": {"maxAttempts": 5, "initialBackoff": "0.1s", "maxBackoff": "1s", "backoffMultiplier": 2,
-	                "retryableStatusCodes": ["UNAVAILABLE"]}}]}`
+// A redirect would be a second call without a permit.
+var vendor = http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 
 func main() {
-	// By default, the pause between connection attempts grows to 120 s.
-	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 20 * time.Second}
-	reconnect.Backoff.MaxDelay = time.Second
-	channel, err := grpc.NewClient("dns:///localhost:7600", grpc.WithConnectParams(reconnect),
-		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultServiceConfig(retries))
+	if len(os.Args) < 3 {
+		log.Fatal("usage: worker RESOURCE URL [OPERATION]")
+	}
+	ask := &pb.AcquirePermitRequest{Resource: os.Args[1]}
+	if len(os.Args) > 3 {
+		ask.Operation = os.Args[3]
+	}
+	request, err := http.NewRequest("GET", os.Args[2], nil)
 	if err != nil {
 		log.Fatal(err)
 	}
-	permits, ctx := pb.NewPermitServiceClient(channel), context.Background()
-	for late := true; late; {
-		sent := time.Now()
-		answer, err := permits.AcquirePermit(ctx, &pb.AcquirePermitRequest{
-			Resource: "hubspot/acme", Operation: "search", RequestId: uuid.NewString(), MaxWait: durationpb.New(30 * time.Second)})
-		if err != nil {
-			log.Fatal(err)
+	request.Header.Set("Authorization", "Bearer "+os.Getenv("VENDOR_TOKEN"))
+	channel, err := connect(cmp.Or(os.Getenv("TOLLGATE_NODES"), "127.0.0.1:7600,127.0.0.1:7610,127.0.0.1:7620"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	response, _, err := call(pb.NewPermitServiceClient(channel), ask, request)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(response.StatusCode)
+}
+
+// connect opens one channel for all nodes.
+func connect(addresses string) (*grpc.ClientConn, error) {
+	config, err := os.ReadFile("proto/service_config.json")
+	if err != nil {
+		return nil, err
+	}
+	var state resolver.State
+	for address := range strings.SplitSeq(addresses, ",") {
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
+	}
+	nodes := manual.NewBuilderWithScheme("nodes")
+	nodes.InitialState(state)
+	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 20 * time.Second}
+	reconnect.Backoff.MaxDelay = time.Second
+	return grpc.NewClient("nodes:///tollgate", grpc.WithResolvers(nodes), grpc.WithNoProxy(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultServiceConfig(string(config)),
+		grpc.WithConnectParams(reconnect),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
+}
+
+// call returns the vendor's response and its body. In ask, set Resource, and any of Operation, Endpoint, Consumer and Subject.
+func call(stub pb.PermitServiceClient, ask *pb.AcquirePermitRequest, request *http.Request) (*http.Response, []byte, error) {
+	ask.Method, ask.Path, ask.MaxWait = request.Method, request.URL.RequestURI(), durationpb.New(30*time.Second)
+	permit, deadline, err := acquire(stub, ask)
+	if err != nil {
+		return nil, nil, err
+	}
+	report := &pb.ReleasePermitRequest{Outcome: pb.Outcome_OUTCOME_TIMEOUT, Unanswered: true}
+	defer func() { release(stub, ask, permit, report) }()
+
+	ctx, cancel := context.WithDeadline(request.Context(), deadline)
+	defer cancel()
+	response, err := vendor.Do(request.WithContext(ctx))
+	if err != nil {
+		if failure, ok := errors.AsType[*net.OpError](err); ok && failure.Op == "dial" {
+			report = &pb.ReleasePermitRequest{Outcome: pb.Outcome_OUTCOME_SERVER_ERROR}
 		}
+		return nil, nil, err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err != nil {
+		return nil, nil, err
+	}
+	feedback := &pb.VendorFeedback{Status: uint32(response.StatusCode), Headers: map[string]string{}}
+	for name, values := range response.Header {
+		if name != "Set-Cookie" {
+			feedback.Headers[name] = strings.ToValidUTF8(strings.Join(values, ", "), "?")
+		}
+	}
+	if response.StatusCode >= 400 && len(body) <= 8192 {
+		feedback.Body = body
+	}
+	report = &pb.ReleasePermitRequest{Feedback: feedback}
+	return response, body, nil
+}
+
+// acquire returns a permit, and the time by which its call must end.
+func acquire(stub pb.PermitServiceClient, ask *pb.AcquirePermitRequest) (*pb.GrantedPermit, time.Time, error) {
+	for {
+		ask.RequestId = uuid.NewString()
+		sentAt := time.Now()
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		answer, err := stub.AcquirePermit(ctx, ask)
+		cancel()
 		permit := answer.GetGranted()
 		if permit == nil {
-			log.Fatal("no permit within 30 s: ", answer.GetDenied())
+			return nil, time.Time{}, cmp.Or(err, fmt.Errorf("no permit: %v", answer.GetDenied()))
 		}
-		late = permit.UseWithin != nil && time.Since(sent) >= permit.Waited.AsDuration()+permit.UseWithin.AsDuration()
-		outcome := pb.Outcome_OUTCOME_OK
-		if late {
-			outcome = pb.Outcome_OUTCOME_NOT_SENT // and ask again
-		} else {
-			fmt.Println("call HubSpot now")
+		grantedAt := sentAt.Add(permit.Waited.AsDuration())
+		lease := 5 * time.Minute
+		if permit.Lease != nil {
+			lease = permit.Lease.AsDuration()
 		}
-		if _, err := permits.ReleasePermit(ctx, &pb.ReleasePermitRequest{PermitId: permit.PermitId, Outcome: outcome}); err != nil {
-			log.Fatal(err)
+		isLate := permit.UseWithin != nil && time.Since(grantedAt) >= permit.UseWithin.AsDuration()
+		if !isLate && time.Since(grantedAt) < lease/2 { // A failover can use up much of the lease.
+			return permit, grantedAt.Add(lease * 9 / 10), nil // The rest is for the release.
 		}
+		release(stub, ask, permit, &pb.ReleasePermitRequest{Outcome: pb.Outcome_OUTCOME_NOT_SENT})
+	}
+}
+
+// release only logs a failure, which must not hide the vendor's response. The permit expires anyway.
+func release(stub pb.PermitServiceClient, ask *pb.AcquirePermitRequest, permit *pb.GrantedPermit, report *pb.ReleasePermitRequest) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	report.PermitId = permit.PermitId
+	_, err := stub.ReleasePermit(ctx, report)
+	if status.Code(err) == codes.FailedPrecondition {
+		// PERMIT_ENDED: the cluster has forgotten the call's labels, but its result still counts.
+		_, err = stub.ReportFeedback(ctx, &pb.ReportFeedbackRequest{
+			Resource: permit.Resource, PermitId: permit.PermitId, Key: permit.Key, Outcome: report.Outcome, Feedback: report.Feedback,
+			Operation: ask.Operation, Endpoint: ask.Endpoint, Consumer: ask.Consumer, Subject: ask.Subject,
+		})
+	}
+	if err != nil {
+		log.Print("could not report the outcome: ", err)
 	}
 }

@@ -20,7 +20,7 @@ import tollgate.v1.PermitServiceGrpc.PermitServiceBlockingStub;
 /**
  * Calls a vendor under a permit, with generated stubs. The steps are those of docs/guides/other-languages.md.
  *
- * <p>Usage: Worker RESOURCE URL. TOLLGATE_NODES lists the nodes, and VENDOR_TOKEN is sent to the vendor.
+ * <p>Usage: Worker RESOURCE URL [OPERATION]. TOLLGATE_NODES lists the nodes, and VENDOR_TOKEN is sent to the vendor.
  */
 public class Worker {
   static final String NODES = System.getenv().getOrDefault("TOLLGATE_NODES", "127.0.0.1:7600,127.0.0.1:7610,127.0.0.1:7620");
@@ -42,12 +42,13 @@ public class Worker {
   public static void main(String[] args) throws Exception {
     var request = HttpRequest.newBuilder(URI.create(args[1])).timeout(java.time.Duration.ofSeconds(300))
         .header("authorization", "Bearer " + Objects.requireNonNull(System.getenv("VENDOR_TOKEN"), "VENDOR_TOKEN")).build();
-    System.out.println(new Worker().call(args[0], request).statusCode());
+    var labels = AcquirePermitRequest.newBuilder().setResource(args[0]).setOperation(args.length > 2 ? args[2] : "").build();
+    System.out.println(new Worker().call(labels, request).statusCode());
   }
 
-  /** Returns the vendor's response to one request. */
-  HttpResponse<byte[]> call(String resource, HttpRequest request) throws Exception {
-    var grant = acquire(resource, request);
+  /** Returns the vendor's response to one request. The labels are the resource, and any of operation, endpoint, consumer and subject. */
+  HttpResponse<byte[]> call(AcquirePermitRequest labels, HttpRequest request) throws Exception {
+    var grant = acquire(labels, request);
     var call = vendor.sendAsync(request, HttpResponse.BodyHandlers.ofByteArray());
     var report = ReleasePermitRequest.newBuilder().setOutcome(Outcome.OUTCOME_UNKNOWN);
     try {
@@ -62,17 +63,17 @@ public class Worker {
     } finally {
       call.cancel(true); // The call must stop before its slot is free.
       boolean unanswered = report.getOutcome() == Outcome.OUTCOME_TIMEOUT || report.getOutcome() == Outcome.OUTCOME_UNKNOWN;
-      if (grant.permit.hasLease() && unanswered) abandon(resource, grant.permit, report.getOutcome());
-      else release(grant.permit, report);
+      if (grant.permit.hasLease() && unanswered) abandon(labels, grant.permit, report);
+      else release(labels, grant.permit, report);
     }
   }
 
   /** Steps 1 and 2: returns a permit that can still be used. */
-  Grant acquire(String resource, HttpRequest request) throws InterruptedException {
+  Grant acquire(AcquirePermitRequest labels, HttpRequest request) throws InterruptedException {
     var uri = request.uri();
     var path = uri.getRawPath() + (uri.getRawQuery() == null ? "" : "?" + uri.getRawQuery());
     while (true) {
-      var ask = AcquirePermitRequest.newBuilder().setResource(resource).setRequestId(UUID.randomUUID().toString())
+      var ask = labels.toBuilder().setRequestId(UUID.randomUUID().toString())
           .setMaxWait(duration(MAX_WAIT_NS)).setMethod(request.method()).setPath(path.startsWith("/") ? path : "/" + path);
       long sentAt = System.nanoTime();
       var answer = retry(MAX_WAIT_NS, sentAt + RETRY_FOR_NS, node -> {
@@ -87,7 +88,7 @@ public class Worker {
       boolean late = permit.hasUseWithin() && age >= nanos(permit.getUseWithin());
       boolean expired = permit.hasLease() && age >= nanos(permit.getLease());
       if (!late && !expired) return new Grant(permit, grantedAt);
-      release(permit, ReleasePermitRequest.newBuilder().setOutcome(Outcome.OUTCOME_NOT_SENT));
+      release(labels, permit, ReleasePermitRequest.newBuilder().setOutcome(Outcome.OUTCOME_NOT_SENT));
     }
   }
 
@@ -108,26 +109,30 @@ public class Worker {
   }
 
   /** Step 4. A failure must not hide the vendor's response, and the permit expires anyway. */
-  void release(GrantedPermit permit, ReleasePermitRequest.Builder report) throws InterruptedException {
+  void release(AcquirePermitRequest labels, GrantedPermit permit, ReleasePermitRequest.Builder report) throws InterruptedException {
     var release = report.setPermitId(permit.getPermitId()).build();
     try {
       retry(0, System.nanoTime() + RETRY_FOR_NS, node -> node.releasePermit(release));
     } catch (StatusRuntimeException error) {
-      // PERMIT_ENDED counts as success.
-      if (error.getStatus().getCode() != Code.FAILED_PRECONDITION) System.err.println("could not release the permit: " + error);
+      if (error.getStatus().getCode() == Code.FAILED_PRECONDITION) report(labels, permit, report); // PERMIT_ENDED, as after a slow call.
+      else System.err.println("could not release the permit: " + error);
     }
   }
 
   /** Step 4 if the vendor may still be working: the cluster keeps the slot, or else the lease must run out. */
-  void abandon(String resource, GrantedPermit permit, Outcome outcome) throws InterruptedException {
-    if (permit.getRules() >= 5) {
-      release(permit, ReleasePermitRequest.newBuilder().setOutcome(outcome).setUnanswered(true));
-      return;
-    }
-    var report = ReportFeedbackRequest.newBuilder().setResource(resource).setPermitId(permit.getPermitId())
-        .setKey(permit.getKey()).setOutcome(outcome).build();
+  void abandon(AcquirePermitRequest labels, GrantedPermit permit, ReleasePermitRequest.Builder report) throws InterruptedException {
+    if (permit.getRules() >= 5) release(labels, permit, report.setUnanswered(true));
+    else report(labels, permit, report);
+  }
+
+  /** Step 5: reports a result without a release. It repeats the labels, which the cluster may have forgotten. */
+  void report(AcquirePermitRequest labels, GrantedPermit permit, ReleasePermitRequest.Builder result) throws InterruptedException {
+    var report = ReportFeedbackRequest.newBuilder().setResource(permit.getResource()).setPermitId(permit.getPermitId())
+        .setKey(permit.getKey()).setOutcome(result.getOutcome()).setOperation(labels.getOperation())
+        .setEndpoint(labels.getEndpoint()).setConsumer(labels.getConsumer()).setSubject(labels.getSubject());
+    if (result.hasFeedback()) report.setFeedback(result.getFeedback());
     try {
-      retry(0, System.nanoTime() + RETRY_FOR_NS, node -> node.reportFeedback(report));
+      retry(0, System.nanoTime() + RETRY_FOR_NS, node -> node.reportFeedback(report.build()));
     } catch (StatusRuntimeException error) {
       System.err.println("could not report the outcome: " + error);
     }

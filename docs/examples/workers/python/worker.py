@@ -1,6 +1,6 @@
 """Calls a vendor under a permit, with generated stubs. The steps are those of docs/guides/other-languages.md.
 
-Usage: worker.py RESOURCE URL. TOLLGATE_NODES lists the nodes, and VENDOR_TOKEN is sent to the vendor.
+Usage: worker.py RESOURCE URL [OPERATION]. TOLLGATE_NODES lists the nodes, and VENDOR_TOKEN is sent to the vendor.
 """
 
 import asyncio
@@ -31,9 +31,9 @@ class Worker:
         self.vendor = vendor
         self.nodes = deque(PermitServiceStub(grpc.aio.insecure_channel(node, KEEPALIVE + RECONNECT)) for node in NODES)
 
-    async def call(self, resource, request):
-        """Returns the vendor's response to one request."""
-        permit, granted_at = await self.acquire(resource, request)
+    async def call(self, resource, request, **labels):
+        """Returns the vendor's response to one request. The labels are any of `operation`, `endpoint`, `consumer` and `subject`."""
+        permit, granted_at = await self.acquire(resource, request, labels)
         call = asyncio.create_task(self.vendor.send(request))
         report = {"outcome": pb.OUTCOME_UNKNOWN}
         try:
@@ -50,15 +50,15 @@ class Worker:
             call.cancel()  # The call must stop before its slot is free.
             await asyncio.wait([call])
             if permit.HasField("lease") and report.get("outcome") in (pb.OUTCOME_TIMEOUT, pb.OUTCOME_UNKNOWN):
-                await self.abandon(resource, permit, report["outcome"])
+                await self.abandon(permit, labels, report["outcome"])
             else:
-                await self.release(permit, **report)
+                await self.release(permit, labels, **report)
 
-    async def acquire(self, resource, request):
+    async def acquire(self, resource, request, labels):
         """Steps 1 and 2: returns a permit that can still be used, and the time of its grant."""
         while True:
             sent_at = monotonic()
-            ask = pb.AcquirePermitRequest(resource=resource, request_id=str(uuid.uuid4()), max_wait={"seconds": MAX_WAIT_S})
+            ask = pb.AcquirePermitRequest(resource=resource, request_id=str(uuid.uuid4()), max_wait={"seconds": MAX_WAIT_S}, **labels)
             ask.method, ask.path = request.method, request.url.raw_path.decode()
 
             def attempt(node, timeout):
@@ -70,7 +70,7 @@ class Worker:
             try:
                 answer = await self.retry(attempt, sent_at + RETRY_FOR_S)
             except asyncio.CancelledError:
-                await self.give_back(ask)
+                await self.give_back(ask, labels)
                 raise
             if answer.HasField("denied"):
                 raise RuntimeError(f"no permit: {answer.denied}")
@@ -79,9 +79,9 @@ class Worker:
             age = monotonic() - granted_at
             if all(age < seconds(getattr(permit, name)) for name in ("use_within", "lease") if permit.HasField(name)):
                 return permit, granted_at
-            await self.release(permit, outcome=pb.OUTCOME_NOT_SENT)
+            await self.release(permit, labels, outcome=pb.OUTCOME_NOT_SENT)
 
-    async def give_back(self, ask):
+    async def give_back(self, ask, labels):
         """Releases the permit that a cancelled request may have been granted. A failure must not hide the cancellation."""
         ask.ClearField("max_wait")
         ask.ClearField("waited_for")
@@ -95,7 +95,7 @@ class Worker:
                 await asyncio.sleep(pause)
                 answer = await self.retry(attempt, monotonic() + RETRY_FOR_S)
                 if answer.HasField("granted"):
-                    await self.release(answer.granted, outcome=pb.OUTCOME_NOT_SENT)
+                    await self.release(answer.granted, labels, outcome=pb.OUTCOME_NOT_SENT)
                 if answer.granted.replayed:
                     return
         except grpc.RpcError as error:
@@ -117,20 +117,27 @@ class Worker:
                 if not call.done():
                     raise RuntimeError("the lease is lost") from error
 
-    async def release(self, permit, **report):
+    async def release(self, permit, labels, unanswered=False, **report):
         """Step 4. A failure must not hide the vendor's response, and the permit expires anyway."""
-        release = pb.ReleasePermitRequest(permit_id=permit.permit_id, **report)
+        release = pb.ReleasePermitRequest(permit_id=permit.permit_id, unanswered=unanswered, **report)
         try:
             await self.retry(lambda node, timeout: node.ReleasePermit(release, timeout=timeout), monotonic() + RETRY_FOR_S)
         except grpc.RpcError as error:
-            if error.code() != grpc.StatusCode.FAILED_PRECONDITION:  # PERMIT_ENDED counts as success.
+            if error.code() == grpc.StatusCode.FAILED_PRECONDITION:  # PERMIT_ENDED, as after a slow call.
+                await self.report(permit, labels, **report)
+            else:
                 print(f"could not release the permit: {error}", file=sys.stderr)
 
-    async def abandon(self, resource, permit, outcome):
+    async def abandon(self, permit, labels, outcome):
         """Step 4 if the vendor may still be working: the cluster keeps the slot, or else the lease must run out."""
         if permit.rules >= 5:
-            return await self.release(permit, outcome=outcome, unanswered=True)
-        report = pb.ReportFeedbackRequest(resource=resource, permit_id=permit.permit_id, key=permit.key, outcome=outcome)
+            await self.release(permit, labels, outcome=outcome, unanswered=True)
+        else:
+            await self.report(permit, labels, outcome=outcome)
+
+    async def report(self, permit, labels, **result):
+        """Step 5: reports a result without a release. It repeats the labels, which the cluster may have forgotten."""
+        report = pb.ReportFeedbackRequest(resource=permit.resource, permit_id=permit.permit_id, key=permit.key, **labels, **result)
         try:
             await self.retry(lambda node, timeout: node.ReportFeedback(report, timeout=timeout), monotonic() + RETRY_FOR_S)
         except grpc.RpcError as error:
@@ -162,10 +169,10 @@ def seconds(duration):
     return duration.ToNanoseconds() / 1e9
 
 
-async def main(resource, url):
+async def main(resource, url, operation=""):
     headers = {"authorization": f"Bearer {os.environ['VENDOR_TOKEN']}"}
     async with httpx.AsyncClient(headers=headers, timeout=300) as vendor:
-        response = await Worker(vendor).call(resource, vendor.build_request("GET", url))
+        response = await Worker(vendor).call(resource, vendor.build_request("GET", url), operation=operation)
         print(response.status_code)
 
 
