@@ -22,7 +22,7 @@ from markup import escaped, table, ticks
 from source import ROOT
 
 PACKAGE = ".tollgate.v1."
-# This file comes first, because its opening comment has the conventions of the whole API.
+# This file comes first, because most programs need no other.
 FIRST_FILE = "tollgate/v1/permit.proto"
 
 # protoc locates a declaration by the field numbers and indexes that lead to it from its file's descriptor.

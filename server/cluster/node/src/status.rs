@@ -1,5 +1,5 @@
 //! The one table that maps errors to gRPC statuses. The reasons are part of the public API: they are listed
-//! at the head of `permit.proto`, and with each method.
+//! in `docs/reference/errors.md`.
 
 use std::{collections::HashMap, fmt, time::Duration};
 
