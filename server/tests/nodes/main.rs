@@ -6,5 +6,6 @@ mod cluster;
 mod coalescing;
 mod garbage;
 mod processes;
+mod proxy;
 mod security;
 mod waiting;
