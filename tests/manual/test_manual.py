@@ -1,15 +1,17 @@
-"""Follows the README, the quickstart and the guides as a reader does.
+"""Follows the README, the quickstarts and the guides as a reader does.
 
 * A `toml` block that begins with `# NAME.toml` is saved under that name, and a later command must use it. Any other is a part of a resource.
 * Each command of a `sh` block must succeed. A server keeps running, and `up` or a proxy replaces the previous one.
 * Each command of a `console` block must print what follows it. `…` stands for any text. Durations, permit ids and column widths may differ.
-* A `python` block is pasted into the interpreter's prompt.
-* The README's `toml` and `rust` blocks are excerpts of the files that its commands use.
+* A `python` block that begins with `# NAME.py` is saved under that name. Any other is pasted into the interpreter's prompt.
+* The README's `toml` block is an excerpt of tour.toml. A `rust` block is an excerpt of the client's example that runs in its place.
+* `LEADER_PID` and `FOLLOWER_PID` stand for the process ids of nodes of `tollgate dev`.
 * A `text` block needs a real vendor, and is not run.
 
 tests/proxy/test_recipes.py runs docs/guides/sdks.md. The clients' pages have their own tests.
 """
 
+import json
 import re
 import textwrap
 import time
@@ -23,10 +25,10 @@ GUIDES = """proxy run credentials caching webhooks llm-tokens points-and-credits
 LATER_PAGES = [*(f"docs/guides/{name}.md" for name in GUIDES.split()), "docs/reference/http.md", "docs/operating/alerts.md"]
 REFERENCE = """resources requests retries deferred-calls import merging
     proxy proxy/upstreams proxy/credentials proxy/headers proxy/waiting proxy/cache proxy/operating
-    feedback feedback/reactions feedback/refusals feedback/reporting feedback/own-presets"""
+    feedback feedback/reactions feedback/refusals feedback/own-presets"""
 MOCK_VENDOR = "python3 docs/examples/mock_vendor.py"
 UP = "tollgate up docs/examples/mock.toml"
-RUST_EXAMPLE = "target/debug/examples/acquire"
+RUST_EXAMPLES = "target/debug/examples"
 MOCK_WINDOW_S = 3
 DURATION = r"\d[\d.]*(?:ms|s|m|h|d)(?: \d+[smh])?"
 
@@ -43,6 +45,7 @@ class Reader:
     def __init__(self, sandbox):
         self.sandbox = sandbox
         self.up = None
+        self.up_output = ""
         self.proxy = None
         self.mock_is_empty_at = 0.0
 
@@ -65,8 +68,10 @@ class Reader:
             command = command.removesuffix(" &").replace("cargo run --", "tollgate")
             if command == "cargo build" or command.startswith("export PATH="):
                 continue  # The binary under test is on the PATH.
-            if command.endswith("pip install grpcio-tools"):
-                continue  # The tests' environment has it.
+            if "pip install" in command:
+                continue  # The tests' environment has the packages.
+            if command.startswith(("cargo new", "cargo add")):
+                continue  # tests/packages/rust-client/run checks them.
             if command.startswith("cargo test"):
                 continue  # CI runs it as a step of its own.
             if command.startswith(("tollgate up", "tollgate dev")):
@@ -88,7 +93,15 @@ class Reader:
         if self.up:
             stop(self.up)
         self.up = self.sandbox.start(command, "grep 'Ctrl-C' $LOG")
-        return self.sandbox.last_log.read_text()
+        self.up_output = self.sandbox.last_log.read_text()
+        return self.up_output
+
+    def fill_in_process_ids(self, block):
+        """Asks the cluster for its leader, which on a busy machine may have changed since the start."""
+        pids = dict(re.findall(r"^ +(\d) +(\d+) ", self.up_output, re.M))
+        status = self.sandbox.check("tollgate cluster status --check --timeout 2m --output json")
+        leader_pid = pids.pop(str(json.loads(status)["leader_id"]))
+        return block.replace("LEADER_PID", leader_pid).replace("FOLLOWER_PID", min(pids.values()))
 
     def session(self, block):
         for command, printed in re.findall(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", block, re.M):
@@ -104,10 +117,15 @@ class Reader:
             assert matches(printed, output), f"$ {command}\n{output}\nThe page has:\n{printed}"
             if '"path"' in output:
                 self.mock_is_empty_at = time.monotonic() + MOCK_WINDOW_S
+            if command.startswith("kill -CONT"):
+                time.sleep(MOCK_WINDOW_S)  # No reader makes the quickstart's six calls within one window of the mock vendor.
             if "429 429" in output:
-                time.sleep(MOCK_WINDOW_S)  # The quickstart asks the reader to wait.
+                time.sleep(MOCK_WINDOW_S)  # The proxy quickstart asks the reader to wait.
 
     def python(self, block):
+        if named := re.match(r"# (\S+\.py)\n", block):
+            (self.sandbox.directory / named[1]).write_text(block)
+            return
         output = self.sandbox.check("python -i -q", stdin=block + "\n")
         assert "call the vendor now" in output and "Error" not in output and "Traceback" not in output, output
 
@@ -116,32 +134,44 @@ class Reader:
         self.sandbox.check("tollgate resource apply --dry-run -f -", stdin=resource + block)
 
 
-def test_the_readme_runs_as_written(tmp_path):
-    (tmp_path / "proto").symlink_to(ROOT / "proto")
-    (tmp_path / RUST_EXAMPLE).parent.mkdir(parents=True)
-    (tmp_path / RUST_EXAMPLE).symlink_to(ROOT / RUST_EXAMPLE)
-    is_built = (ROOT / RUST_EXAMPLE).exists()
-    (_, dev), *examples = [(language, block) for language, block in blocks("README.md") if language != "text"]
-    with Sandbox(tmp_path) as sandbox:
+def follow_with_three_nodes(page, rust_example, directory):
+    """Follows a page whose first command starts `tollgate dev`, and whose Rust program is the given example of the client."""
+    program = ROOT / RUST_EXAMPLES / rust_example
+    if not program.exists():
+        pytest.skip(f"`cargo build --workspace --examples` has not built {RUST_EXAMPLES}/{rust_example}")
+    (directory / "proto").symlink_to(ROOT / "proto")
+    (directory / "target").symlink_to(ROOT / "target")
+    source = (ROOT / f"client/rust/examples/{rust_example}.rs").read_text()
+    with Sandbox(directory) as sandbox:
         reader = Reader(sandbox)
-        reader.script(dev)
-        [leader_pid] = re.findall(r"kill -9 (\d+)", sandbox.last_log.read_text())
-        for language, block in examples:
+        for language, block in blocks(page):
             if language == "toml":
                 assert block in (ROOT / "docs/examples/tour.toml").read_text()
             elif language == "rust":
-                assert textwrap.indent(block, "    ") in (ROOT / "client/rust/examples/acquire.rs").read_text()
-            elif "LEADER_PID" in block:
-                reader.session(block.replace("LEADER_PID", leader_pid))
-            elif is_built or RUST_EXAMPLE not in block:
+                assert block in source or textwrap.indent(block, "    ") in source
+            else:
+                block = block.replace("cargo run -q --manifest-path ../worker/Cargo.toml", str(program))
+                block = re.sub(r'(?m)^\$ export PATH=.*\n', "", block)  # The binary under test is on the PATH.
+                if "_PID" in block:
+                    block = reader.fill_in_process_ids(block)
                 {"sh": reader.script, "console": reader.session, "python": reader.python}[language](block)
-    if not is_built:
-        pytest.skip(f"the README's Rust example: `cargo build --workspace --examples` has not built {RUST_EXAMPLE}")
 
 
-def test_the_quickstart_runs_as_written(tmp_path):
+def test_the_readme_runs_as_written(tmp_path):
+    follow_with_three_nodes("README.md", "acquire", tmp_path)
+
+
+def test_the_readme_has_fewer_than_1000_words():
+    assert len((ROOT / "README.md").read_text().split()) < 1000
+
+
+def test_the_quickstart_runs_as_written_through_a_frozen_node_and_a_killed_leader(tmp_path):
+    follow_with_three_nodes("docs/quickstart.md", "quickstart", tmp_path)
+
+
+def test_the_proxy_quickstart_runs_as_written(tmp_path):
     with Sandbox(tmp_path) as sandbox:
-        Reader(sandbox).follow("docs/quickstart.md")
+        Reader(sandbox).follow("docs/guides/proxy-quickstart.md")
 
 
 def test_the_rollout_runs_as_written(tmp_path):
@@ -152,7 +182,7 @@ def test_the_rollout_runs_as_written(tmp_path):
         reader.follow("docs/guides/rollout.md")
 
 
-def test_both_quickstart_setups_enable_the_circuit_breaker(tmp_path):
+def test_both_setups_of_the_proxy_quickstart_enable_the_circuit_breaker(tmp_path):
     definitions = []
     with Sandbox(tmp_path) as sandbox:
         reader = Reader(sandbox)
@@ -171,7 +201,7 @@ def after_quickstart(tmp_path_factory):
 
 
 @pytest.mark.parametrize("page", LATER_PAGES)
-def test_each_page_after_the_quickstart_runs_as_written(after_quickstart, page):
+def test_each_page_after_the_proxy_quickstart_runs_as_written(after_quickstart, page):
     """Each page gets a new mock vendor, because a reader leaves its window time to empty."""
     vendor = after_quickstart.sandbox.start(MOCK_VENDOR, "grep listens $LOG")
     try:

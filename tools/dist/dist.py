@@ -66,7 +66,7 @@ def archive(release: Release) -> tuple[str, bytes]:
     name = f"tollgate-{release.version}-linux-{release.machine}"
     files = {"tollgate": release.executable(), **release.licenses()}
     files |= {path: File.from_deploy(path) for path in (*UNITS, *EXAMPLES)}
-    # The quickstart's commands work in the unpacked archive.
+    # The commands of docs/guides/proxy-quickstart.md work in the unpacked archive.
     files |= {path: File.read(path) for path in ("docs/examples/mock_vendor.py", "docs/examples/mock.toml")}
     files["single-node.toml"] = File.read("tools/dist/debian/tollgate.toml")
     return f"{name}.tar.gz", release.gzip(release.tar({f"{name}/{path}": file for path, file in files.items()}))
