@@ -8,7 +8,8 @@
 * `LEADER_PID` and `FOLLOWER_PID` stand for the process ids of nodes of `tollgate dev`.
 * A `text` block needs a real vendor, and is not run.
 
-tests/proxy/test_recipes.py runs docs/guides/sdks.md. The clients' pages have their own tests.
+tests/proxy/test_recipes.py runs docs/guides/sdks.md, and test_client_guide.py runs docs/reference/protocol.md. The clients' pages have
+their own tests.
 """
 
 import json

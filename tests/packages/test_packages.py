@@ -5,6 +5,7 @@ import ctypes
 import os
 import platform
 import random
+import re
 import shlex
 import shutil
 import socket
@@ -56,7 +57,8 @@ def test_the_checksums_cover_all_packages() -> None:
 def test_the_archive_is_complete_and_its_binary_grants_a_permit(tmp_path: Path, home: dict[str, str]) -> None:
     run("tar", "--extract", "--file", package("*.tar.gz"), "--strip-components=1", cwd=tmp_path)
     assert all((tmp_path / name).exists() for name in (*UNITS, "compose.yaml", "config/vendors.toml", "single-node.toml"))
-    assert (tmp_path / "docs/examples/mock_vendor.py").exists()
+    examples = set(re.findall(r"docs/examples/\S+", (ROOT / "docs/guides/proxy-quickstart.md").read_text()))
+    assert examples == {str(path.relative_to(tmp_path)) for path in tmp_path.glob("docs/examples/*")}
     assert (tmp_path / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
     assert all(name in (tmp_path / "THIRD-PARTY").read_text() for name in ("mimalloc", "Rich Felker"))
     grants_a_permit([tmp_path / "tollgate", "server"], [tmp_path / "tollgate"], home)
