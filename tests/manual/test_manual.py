@@ -118,8 +118,6 @@ class Reader:
             assert matches(printed, output), f"$ {command}\n{output}\nThe page has:\n{printed}"
             if '"path"' in output:
                 self.mock_is_empty_at = time.monotonic() + MOCK_WINDOW_S
-            if command.startswith("kill -CONT"):
-                time.sleep(MOCK_WINDOW_S)  # No reader makes the quickstart's six calls within one window of the mock vendor.
             if "429 429" in output:
                 time.sleep(MOCK_WINDOW_S)  # The proxy quickstart asks the reader to wait.
 
