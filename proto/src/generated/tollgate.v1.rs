@@ -7557,6 +7557,10 @@ pub struct Member {
     /// How far the node's wall clock is at least ahead of the median of all clocks. Negative: behind. Absent if unknown.
     #[prost(message, optional, tag = "13")]
     pub clock_offset: ::core::option::Option<::prost_types::Duration>,
+    /// The peer address at which the node was found, if that is not `peer_address`. Otherwise empty. Clients are sent to
+    /// `client_address` until you update the member. The responding node knows this only from its own connections.
+    #[prost(string, tag = "14")]
+    pub found_at: ::prost::alloc::string::String,
 }
 /// Adds a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

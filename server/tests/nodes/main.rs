@@ -5,6 +5,7 @@
 mod cluster;
 mod coalescing;
 mod garbage;
+mod moves;
 mod processes;
 mod security;
 mod waiting;

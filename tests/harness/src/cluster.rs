@@ -87,6 +87,17 @@ impl Cluster {
         self.launch(id, Settings { members, ..settings });
     }
 
+    /// Like [`Cluster::restart_with`], but configures `peers` instead of fixed ids. The node must have data.
+    pub fn restart_with_peers(&mut self, id: NodeId, settings: Settings) {
+        let peers = self.members.values().map(|member| member.peer_address.clone()).collect();
+        self.launch(id, Settings { peers, ..settings });
+    }
+
+    /// Gives a stopped node other addresses. Nodes have them in their configuration from their next start.
+    pub fn move_to(&mut self, id: NodeId, addresses: Addresses) {
+        self.members.insert(id, member_at(id, addresses));
+    }
+
     /// Starts a new node that waits to be added, and returns its addresses.
     pub fn join(&mut self, id: NodeId) -> Member {
         self.members.insert(id, free_member(id));
@@ -109,7 +120,7 @@ impl Cluster {
         let member = &self.members[&id];
         let address = |text: &String| Some(text.parse().expect("an address of this module"));
         let defaults = Settings {
-            node_id: Some(id),
+            node_id: settings.peers.is_empty().then_some(id),
             data_dir: Some(self.data_dir(id)),
             listen_client: address(&member.client_address),
             listen_peer: address(&member.peer_address),
@@ -280,7 +291,11 @@ async fn start(config: Config) -> Result<Server, ServerError> {
 
 /// A member on ports of its own.
 fn free_member(id: NodeId) -> Member {
-    let Addresses { client, peer, http } = Addresses::free();
+    member_at(id, Addresses::free())
+}
+
+fn member_at(id: NodeId, addresses: Addresses) -> Member {
+    let Addresses { client, peer, http } = addresses;
     Member {
         id,
         client_address: client,

@@ -9,6 +9,9 @@ use crate::{node::Node, transport::connectivity::Connectivity};
 /// ready. At full load, the cluster writes this many in less than a second.
 pub const LAG_MAX: u64 = 10_000;
 
+/// Without a leader, `tollgate cluster update` fails, and only the configuration can say where a member is.
+const IF_MOVED: &str = "If a member has moved and no node has a leader, correct `peers` (or `members`) on every node, and restart the nodes";
+
 /// Why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
@@ -29,13 +32,13 @@ pub enum NotReady {
     #[error("no leader is known: the cluster has no quorum, or is electing")]
     NoLeader,
     /// The node cannot connect to enough members to form a quorum.
-    #[error("no leader is known: this node cannot connect to {}", .0.join("; nor to "))]
+    #[error("no leader is known: this node cannot connect to {}. {IF_MOVED}", .0.join("; nor to "))]
     CutOff(Vec<String>),
     /// The node can connect to other members, but no member connects to it, so a leader could not reach it
     /// either.
     #[error(
         "no leader is known: no other node connects to this one, which the cluster has at {0}: correct that address \
-         (`tollgate cluster update`), or allow their connections in the firewall"
+         (`tollgate cluster update`), or allow their connections in the firewall. {IF_MOVED}"
     )]
     Unreached(String),
     /// The node is still applying committed log entries.
@@ -163,6 +166,7 @@ mod tests {
             "{}",
             why()
         );
+        assert!(why().contains("correct `peers`"), "{}", why());
         let inbound_connection = connectivity.track_inbound(1);
         assert_eq!(why(), NotReady::NoLeader.to_string());
         drop(inbound_connection);
@@ -171,7 +175,7 @@ mod tests {
         assert!(why().contains("no other node connects to this one"), "two of three are a quorum: {}", why());
         connectivity.record_failure(2, "node2:7601", "timed out");
         let both = "cannot connect to node 1 at node1:7601: refused; nor to node 2 at node2:7601: timed out";
-        assert!(why().ends_with(both), "{}", why());
+        assert!(why().contains(both) && why().contains("correct `peers`"), "{}", why());
         connectivity.record_connected(1);
         assert!(!why().contains("node1:7601"));
     }

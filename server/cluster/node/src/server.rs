@@ -46,7 +46,7 @@ use crate::{
     monitoring,
     node::{Node, UnknownVendors},
     router::Router,
-    transport::Transport,
+    transport::{Transport, search::ConfiguredAddresses},
     version::{VERSION, Versions},
 };
 
@@ -222,6 +222,10 @@ fn start_transport(
         tls.peer.clone(),
         expel,
     );
+    transport.search_at(ConfiguredAddresses {
+        peers: config.peers.iter().filter(|peer| **peer != own_address).cloned().collect(),
+        by_id: config.members.iter().map(|member| (member.id, member.peer_address.clone())).collect(),
+    });
     (expelled, transport)
 }
 

@@ -27,6 +27,9 @@ pub fn health(member: &Member) -> String {
         return "unreachable".to_owned();
     }
     let mut problems = Vec::new();
+    if !member.found_at.is_empty() {
+        problems.push("moved".to_owned());
+    }
     if member.disk_is_low {
         problems.push("disk low".to_owned());
     }
@@ -92,6 +95,13 @@ fn member_warnings(member: &Member) -> Vec<String> {
         return vec![format!("There is no connection to node {id} at {}", unreachable_because(member))];
     }
     let mut warnings = Vec::new();
+    if !member.found_at.is_empty() {
+        let Member { found_at, peer_address, client_address, .. } = member;
+        warnings.push(format!(
+            "Node {id} was found at {found_at} instead of {peer_address}, and clients are still sent to {client_address}. \
+             Run `tollgate cluster update {id} --peer {found_at}` with its --client and --http addresses."
+        ));
+    }
     if member.disk_is_low && !member.leader {
         warnings
             .push(format!("Node {id} has less room on its disk than its reserve, so it cannot take over."));
@@ -137,6 +147,15 @@ mod tests {
             "{sentences:?}"
         );
         assert!(lost.ends_with("node 3 at c:7601: it does not answer"), "{lost}");
+    }
+
+    #[test]
+    fn a_member_that_was_found_at_another_address_is_named_with_the_command_to_run() {
+        let moved = Member { found_at: "d:7601".into(), ..member(1, 0) };
+        assert_eq!(health(&moved), "moved");
+        let sentences = warnings(&GetClusterResponse { members: vec![moved], ..Default::default() });
+        let [sentence] = &sentences[..] else { panic!("expected one warning: {sentences:?}") };
+        assert!(sentence.contains("`tollgate cluster update 1 --peer d:7601`"), "{sentence}");
     }
 
     #[test]

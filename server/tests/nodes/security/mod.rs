@@ -4,7 +4,7 @@ mod audit;
 mod backup;
 mod commands;
 mod harness;
-mod peer_tls;
+pub mod peer_tls;
 mod quotas;
 mod teams;
 mod templates;

@@ -35,6 +35,11 @@ use crate::security::harness::{ADMIN_SECRET, Cluster, create_token, http_get};
 /// Writes the TLS files of node `id`, signed by the directory's CA, and returns the settings for a port. The
 /// certificate is for that node and for 127.0.0.1. The first call creates the CA.
 fn required_tls(directory: &TempDir, id: NodeId) -> PortTls {
+    required_tls_for(directory, id, peer::name_of("tollgate", id))
+}
+
+/// Like `required_tls`, with another name in the certificate.
+pub fn required_tls_for(directory: &TempDir, id: NodeId, name: String) -> PortTls {
     let path_of = |name: &str| directory.path().join(name);
     let validity = Validity::days(clock::wall(), 9);
     let authority = match fs::read_to_string(path_of("ca.pem")) {
@@ -45,9 +50,7 @@ fn required_tls(directory: &TempDir, id: NodeId) -> PortTls {
     };
     fs::write(path_of("ca.pem"), &authority.certificate).unwrap();
     fs::write(path_of("ca.key"), authority.key()).unwrap();
-    let issued = authority
-        .issue(vec![peer::name_of("tollgate", id), "127.0.0.1".to_owned()], Usage::Node, validity)
-        .unwrap();
+    let issued = authority.issue(vec![name, "127.0.0.1".to_owned()], Usage::Node, validity).unwrap();
     let [certificate, key] = ["pem", "key"].map(|kind| path_of(&format!("certificate-{id}.{kind}")));
     fs::write(&certificate, issued.certificate).unwrap();
     fs::write(&key, issued.key).unwrap();

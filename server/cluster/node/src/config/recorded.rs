@@ -14,7 +14,7 @@ pub fn differences(config: &Config, id: NodeId, recorded: &Members) -> Vec<Strin
             warnings.extend(changed_address_warning(member, known));
         } else if !recorded.removed.contains(&member.id) {
             warnings.push(format!(
-                "cluster.members lists node {}, which is not in the cluster: this setting is read only while data_dir is empty; \
+                "cluster.members lists node {}, which is not in the cluster: this setting adds nodes only while data_dir is empty; \
                  `tollgate cluster add` adds a node",
                 member.id
             ));
@@ -35,8 +35,8 @@ fn changed_address_warning(configured: &Member, recorded: &Member) -> Option<Str
     ];
     let (new, old) = addresses.into_iter().find(|(new, old)| new != old)?;
     Some(format!(
-        "cluster.members has node {} at `{new}`, but the cluster has it at `{old}`: this setting is read only while data_dir is \
-         empty; `tollgate cluster update` changes addresses",
+        "cluster.members has node {} at `{new}`, but the cluster has it at `{old}`: clients are sent to the recorded addresses \
+         until `tollgate cluster update` changes them",
         configured.id
     ))
 }

@@ -79,6 +79,7 @@ pub fn cluster(node: &Node, mut view: ClusterView) -> v1::GetClusterResponse {
 /// Converts a cluster member to its wire type.
 pub fn member(member_view: MemberView, leader: Option<NodeId>, node: &Node) -> v1::Member {
     let role = if member_view.voter { v1::MemberRole::Voter } else { v1::MemberRole::Learner };
+    let found_at = node.connectivity.found_at(&member_view.member);
     let Member { id, peer_address, client_address, http_address, .. } = member_view.member;
     let connection_failure = node.connectivity.last_failure(id);
     v1::Member {
@@ -96,6 +97,7 @@ pub fn member(member_view: MemberView, leader: Option<NodeId>, node: &Node) -> v
         rules: member_view.log_version.map_or(0, |log_version| log_version.0),
         disk_is_low: member_view.disk_is_low,
         clock_offset: member_view.clock_offset_ns.map(signed_duration),
+        found_at: found_at.unwrap_or_default(),
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tollgate_replica::members::NodeId;
+use tollgate_replica::members::{Member, NodeId};
 
 /// The connections between this node and the others. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +20,9 @@ struct Connections {
     failures: BTreeMap<NodeId, String>,
     /// The node id of each inbound connection. A node that reconnects may briefly appear twice.
     inbound_peers: Vec<NodeId>,
+    /// For each connection that a search has opened: the node that was found, and its address. That node is
+    /// this node if the connection is inbound.
+    found: Vec<(NodeId, String)>,
 }
 
 impl Connectivity {
@@ -47,6 +50,35 @@ impl Connectivity {
     pub fn track_inbound(&self, node: NodeId) -> InboundConnection {
         self.0.lock().inbound_peers.push(node);
         InboundConnection { node, connectivity: self.clone() }
+    }
+
+    /// Records that a search has found `node` at `address`, until the returned guard is dropped.
+    pub fn track_found(&self, node: NodeId, address: &str) -> FoundConnection {
+        let entry = (node, address.to_owned());
+        self.0.lock().found.push(entry.clone());
+        FoundConnection { entry, connectivity: self.clone() }
+    }
+
+    /// The address at which `member` was found, unless the cluster has recorded that address since.
+    pub fn found_at(&self, member: &Member) -> Option<String> {
+        let connections = self.0.lock();
+        let (_, address) = connections.found.iter().rfind(|(node, _)| *node == member.id)?;
+        (!address.eq_ignore_ascii_case(&member.peer_address)).then(|| address.clone())
+    }
+}
+
+/// Keeps the result of a search recorded in [`Connectivity`] until it is dropped.
+pub struct FoundConnection {
+    entry: (NodeId, String),
+    connectivity: Connectivity,
+}
+
+impl Drop for FoundConnection {
+    fn drop(&mut self) {
+        let found = &mut self.connectivity.0.lock().found;
+        if let Some(index) = found.iter().position(|entry| *entry == self.entry) {
+            found.remove(index);
+        }
     }
 }
 

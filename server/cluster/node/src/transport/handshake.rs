@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 
 use tollgate_limiter::{Founding, LogVersion, WallTime};
+use tollgate_net::address;
 use tollgate_replica::{
     handshake::{Addressee, Expelled, Introduction, Mismatch},
     storage::data_dir::Identity,
@@ -27,6 +28,7 @@ const NODE_VERSION: &str = "tollgate-version";
 const LOG_VERSION: &str = "tollgate-rules";
 const PEER_NODE: &str = "tollgate-peer-node";
 const PEER_INCARNATION: &str = "tollgate-peer-incarnation";
+const SEARCHED_ADDRESS: &str = "tollgate-searched-address";
 
 /// Marks the details of a gRPC error as coming from Tollgate.
 const DOMAIN: &str = "tollgate";
@@ -79,6 +81,21 @@ pub fn read_addressee(metadata: &MetadataMap) -> Result<Addressee, Status> {
     })
 }
 
+/// Marks a request as part of a [search](super::search), which tries `address` instead of the recorded
+/// address.
+pub(super) fn write_searched_address(address: &str, metadata: &mut MetadataMap) {
+    insert(metadata, SEARCHED_ADDRESS, address);
+}
+
+/// Reads the address that the caller has dialed, if the request is part of a search.
+pub(super) fn read_searched_address(metadata: &MetadataMap) -> Result<Option<&str>, Status> {
+    let Some(searched) = optional_text(metadata, SEARCHED_ADDRESS)? else { return Ok(None) };
+    match address::check(searched) {
+        Ok(_) => Ok(Some(searched)),
+        Err(problem) => Err(Status::invalid_argument(format!("metadata {SEARCHED_ADDRESS} {problem}"))),
+    }
+}
+
 /// Builds the gRPC status with which this node refuses another node's handshake. The status includes
 /// `founding`, which identifies this node's cluster by its creation time and a random number.
 pub fn write_refusal(mismatch: &Mismatch, founding: Option<Founding>) -> Status {
@@ -99,6 +116,12 @@ pub fn read_refusal(refusal: &Status, this: &Identity) -> Option<(Expelled, Opti
     let reason = Expelled::of(&info.reason, node, this)?;
     let founding = info.metadata.get("founding").and_then(|text| read_founding(text).ok());
     Some((reason, founding))
+}
+
+/// Whether a refusal comes from another node of this cluster than the one that was called.
+pub(super) fn is_from_another_node(refusal: &Status) -> bool {
+    let info = refusal.get_details_error_info();
+    info.is_some_and(|info| info.domain == DOMAIN && info.reason == Mismatch::UNKNOWN_NODE)
 }
 
 /// Formats a cluster's identity as `<hexadecimal id>@<creation time>`.
@@ -215,5 +238,15 @@ mod tests {
 
         assert!(read_introduction(&metadata).unwrap_err().message().contains(FOUNDING));
         assert!(read_addressee(&metadata).unwrap_err().message().contains(PEER_INCARNATION));
+    }
+
+    #[test]
+    fn a_searched_address_must_be_an_address() {
+        let mut metadata = MetadataMap::new();
+        assert_eq!(read_searched_address(&metadata).unwrap(), None);
+        write_searched_address("node4:7601", &mut metadata);
+        assert_eq!(read_searched_address(&metadata).unwrap(), Some("node4:7601"));
+        write_searched_address("no address", &mut metadata);
+        assert!(read_searched_address(&metadata).unwrap_err().message().contains(SEARCHED_ADDRESS));
     }
 }

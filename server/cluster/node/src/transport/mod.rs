@@ -6,6 +6,7 @@
 //!
 //! * [`handshake`]: checks which nodes may connect to each other. No message passes before it.
 //! * [`link`]: the connection to one peer, with reconnects. [`dial`] opens it.
+//! * [`search`]: where to look for a member that has moved.
 //! * [`discover`]: cluster discovery for nodes without an id. [`newcomer`] serves the peer port of such a
 //!   node.
 //! * [`converse`]: Raft messages and beats (periodic status reports). They can be lost, and are validated
@@ -27,6 +28,7 @@ mod discover;
 pub mod handshake;
 mod link;
 pub mod newcomer;
+pub mod search;
 mod serve;
 pub mod service;
 mod shared;
@@ -52,7 +54,8 @@ use tollgate_replica::{
 use tracing::{info, warn};
 
 use self::{
-    connectivity::Connectivity, converse::Outgoing, dial::Dialer, service::Peer, shared::TransportState,
+    connectivity::Connectivity, converse::Outgoing, dial::Dialer, search::ConfiguredAddresses, service::Peer,
+    shared::TransportState,
 };
 use crate::{expiry::ExpiryWatch, router::Forward, version::Versions};
 
@@ -108,6 +111,11 @@ impl Transport {
             AbortOnDropHandle::new(tokio::spawn(register_incarnations(shared.clone()))),
         ];
         Arc::new(Transport { shared, _tasks: tasks })
+    }
+
+    /// Sets the addresses at which to [`search`] for members that have moved.
+    pub fn search_at(&self, addresses: ConfiguredAddresses) {
+        self.shared.set_configured_addresses(addresses);
     }
 
     /// The service for the peer port. It serves forwarded calls on `threads`.

@@ -23,7 +23,7 @@ use tracing::warn;
 use super::{
     converse::{self, StreamEnd},
     discover,
-    handshake::{read_addressee, read_introduction},
+    handshake::{read_addressee, read_introduction, read_searched_address},
     serve,
     shared::TransportState,
     snapshot,
@@ -57,8 +57,14 @@ impl Peer {
     fn admit_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = read_introduction(request.metadata())?;
         let addressee = read_addressee(request.metadata())?;
-        self.check_certificate(request, caller.node)?;
-        self.shared.admit_inbound(&caller, addressee)?;
+        let is_search = read_searched_address(request.metadata())?.is_some();
+        if let Err(refusal) = self.check_certificate(request, caller.node) {
+            if !is_search {
+                warn!(caller = caller.node, "a caller is refused: {}", refusal.message());
+            }
+            return Err(refusal);
+        }
+        self.shared.admit_inbound(&caller, addressee, is_search)?;
         Ok(caller.node)
     }
 
@@ -71,7 +77,6 @@ impl Peer {
         let has_certificate = !names.is_empty();
         let is_valid_for_caller = names.contains(&name) || names.contains(&wildcard);
         if has_certificate && !is_valid_for_caller {
-            warn!(caller, "a caller is refused: its certificate is not for {name}");
             return Err(Status::permission_denied(format!("the certificate is not for {name}")));
         }
         Ok(())
@@ -98,13 +103,15 @@ impl PeerService for Peer {
         let from = self.admit_caller(&request)?;
         let (acks, stream) = mpsc::channel(1);
         let shared = self.shared.clone();
+        let own_id = shared.identity.node;
+        let found_at = read_searched_address(request.metadata())?;
+        let found_guard = found_at.map(|address| shared.connectivity.track_found(own_id, address));
         let inbound = request.into_inner();
         let connection_guard = shared.connectivity.track_inbound(from);
         tokio::spawn(async move {
-            // Move the guard into the task, so that the peer counts as connected until the stream ends.
-            let _connection_guard = connection_guard;
+            // Move the guards into the task, so that the peer counts as connected until the stream ends.
+            let _guards = (connection_guard, found_guard);
             let is_accepted = || shared.accepts_messages_from(from);
-            let own_id = shared.identity.node;
             // `echoes` keeps the peer's clock reading, which this node sends back so that the peer can
             // compare clocks.
             let conversation = converse::receive(

@@ -19,7 +19,7 @@ use tollgate_replica::{
     storage::data_dir::Identity,
 };
 use tonic::{Status, metadata::MetadataMap};
-use tracing::{error, warn};
+use tracing::{debug, error, warn};
 
 use super::{
     connectivity::Connectivity,
@@ -27,6 +27,7 @@ use super::{
     dial::{Dialer, LinkError},
     handshake::{read_refusal, write_introduction, write_refusal},
     link::Link,
+    search::ConfiguredAddresses,
 };
 use crate::{
     expiry::ExpiryWatch,
@@ -65,6 +66,7 @@ struct Topology {
     /// Nodes that have connected to this node but are not in its member list, with their addresses.
     guests: BTreeMap<NodeId, String>,
     links: BTreeMap<NodeId, RunningLink>,
+    configured: ConfiguredAddresses,
     /// The incarnation (random data directory id) of each node that passed the handshake.
     incarnations: BTreeMap<NodeId, Incarnation>,
     /// The peers' claims that this node does not belong to the cluster. Enough such claims stop the node.
@@ -156,6 +158,34 @@ impl TransportState {
         self.sync_links();
     }
 
+    pub(super) fn set_configured_addresses(&self, addresses: ConfiguredAddresses) {
+        self.topology.lock().configured = addresses;
+    }
+
+    /// The addresses at which to search for `member` now.
+    pub(super) fn addresses_to_search(&self, member: NodeId) -> Vec<String> {
+        let has_failed_at_recorded_address = self.connectivity.last_failure(member).is_some();
+        // Without a recorded incarnation, the handshake would accept any disk as the member's.
+        let is_disk_known = self.incarnation_of(member).is_some();
+        if !has_failed_at_recorded_address || !is_disk_known || self.can_expect_correction(member) {
+            return Vec::new();
+        }
+        let topology = self.topology.lock();
+        let locations = topology.links.iter().map(|(id, running)| (*id, running.link.location())).collect();
+        topology.configured.candidates(member, &locations)
+    }
+
+    /// Whether the log can correct the address of `member` without a search.
+    fn can_expect_correction(&self, member: NodeId) -> bool {
+        let status = self.replica.status();
+        let status = status.borrow();
+        // A node that replays its log passes through old member lists.
+        let is_replaying = status.applied_index < status.commit_index;
+        // If the leader itself has moved, this node must find it first, because a leader sends no entries to
+        // a follower that does not respond.
+        is_replaying || status.leader.is_some_and(|leader| leader != member)
+    }
+
     /// Disconnects from all peers.
     pub(super) fn close(&self) {
         self.closed.cancel();
@@ -196,17 +226,22 @@ impl TransportState {
     }
 
     /// Checks a calling node's handshake. On success, records the caller and makes sure that this node
-    /// connects back.
+    /// connects back. `is_search` says that the caller is only trying this address, and expects refusals.
     pub(super) fn admit_inbound(
         self: &Arc<Self>,
         caller: &Introduction,
         addressee: Addressee,
+        is_search: bool,
     ) -> Result<(), Status> {
         let members = self.topology.lock().members.clone();
         let admitted = handshake::admit(&self.identity, &members, caller, addressee);
         if let Err(mismatch) =
             admitted.and_then(|()| handshake::check_log_version(self.log_version_in_use(), caller))
         {
+            if is_search {
+                debug!(caller = caller.node, %mismatch, "a searching caller is refused");
+                return Err(write_refusal(&mismatch, members.founding));
+            }
             return Err(self.refuse(caller, mismatch, &members));
         }
         self.record_peer(caller);
@@ -322,7 +357,7 @@ impl TransportState {
 
         topology
             .links
-            .retain(|id, running| wanted.get(id).is_some_and(|address| address == running.link.address()));
+            .retain(|id, running| wanted.get(id).is_some_and(|address| running.link.adopt_address(address)));
         for (id, address) in wanted {
             topology.links.entry(id).or_insert_with(|| {
                 let link = Arc::new(Link::new(id, address));

@@ -1,6 +1,8 @@
 //! The transport between nodes, tested over loopback with scripted replicas.
 
+mod log_capture;
 mod reconnect_log;
+mod search;
 
 use std::{fs, future::Future, sync::Arc, time::Duration};
 

@@ -1,11 +1,6 @@
 //! The log lines of a node that has lost a peer.
 
-use std::{
-    fmt::Debug,
-    sync::Arc,
-    thread::{self, ThreadId},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 use tollgate_net::threads::Threads;
@@ -17,36 +12,8 @@ use tollgate_replica::{
 };
 use tollgate_server::{transport::Transport, version::Versions};
 use tonic::transport::{Server, server::TcpIncoming};
-use tracing::{Event, Level, Metadata, Subscriber, field::Field, span};
 
-/// Sends the lines of the default log level to a channel, if the test's own thread has logged them.
-struct LogCapture {
-    thread: ThreadId,
-    lines: mpsc::UnboundedSender<String>,
-}
-
-impl Subscriber for LogCapture {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::INFO
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        if thread::current().id() != self.thread {
-            return;
-        }
-        let mut line = String::new();
-        event.record(&mut |field: &Field, value: &dyn Debug| line += &format!("{field}={value:?} "));
-        let _ = self.lines.send(line);
-    }
-
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
-}
+use crate::log_capture::capture_log;
 
 async fn wait_for_line(log: &mut mpsc::UnboundedReceiver<String>, text: &str) -> String {
     loop {
@@ -88,8 +55,7 @@ async fn start_node(id: NodeId) -> (Arc<Transport>, Member) {
 
 #[tokio::test]
 async fn a_failed_reconnect_is_logged_with_its_reason() {
-    let (lines, mut log) = mpsc::unbounded_channel();
-    tracing::subscriber::set_global_default(LogCapture { thread: thread::current().id(), lines }).unwrap();
+    let mut log = capture_log();
     let (node1, member1) = start_node(1).await;
     let (node2, member2) = start_node(2).await;
     let both = Arc::new(Members { by_id: [(1, member1), (2, member2.clone())].into(), ..Members::default() });

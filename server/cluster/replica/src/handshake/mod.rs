@@ -115,12 +115,15 @@ pub enum Mismatch {
 }
 
 impl Mismatch {
+    /// The reason code of [`Mismatch::UnknownNode`].
+    pub const UNKNOWN_NODE: &str = "UNKNOWN_NODE";
+
     /// Returns the reason code that is sent to the other node.
     pub fn reason(&self) -> &'static str {
         match self {
             Mismatch::ForeignCluster { .. } => "FOREIGN_CLUSTER",
             Mismatch::OtherFounding { .. } => "OTHER_FOUNDING",
-            Mismatch::UnknownNode { .. } => "UNKNOWN_NODE",
+            Mismatch::UnknownNode { .. } => Mismatch::UNKNOWN_NODE,
             Mismatch::RemovedNode { .. } => "REMOVED_NODE",
             Mismatch::WipedData { .. } => "WIPED_DATA",
             Mismatch::OutdatedNode { .. } => "OUTDATED_NODE",

@@ -42,6 +42,7 @@ pub fn member(member: &Member) -> Value {
         "matched_index": member.matched_index,
         "client_address": member.client_address,
         "peer_address": member.peer_address,
+        "found_at": member.found_at,
         "http_address": member.http_address,
         "version": member.version,
         "rules": member.rules,
