@@ -4,7 +4,7 @@
 //! for it. A failed node is avoided until it answers a background ping, unless all nodes have failed.
 
 use std::{
-    fmt,
+    fmt, iter,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -286,18 +286,22 @@ impl Nodes {
         });
     }
 
-    /// Pings the current node, and records whether a Tollgate node has responded.
+    /// Pings the current node and then the others, until a Tollgate node responds. The current node may be
+    /// frozen although the addresses are right.
     async fn send_initial_ping(self: &Arc<Nodes>) {
-        let node = self.pick();
-        let has_responded = match node.ping().await {
-            Ok(metadata) => {
-                self.note_term(term_in(&metadata));
-                true
+        let current = self.pick();
+        for node in iter::once(&current).chain(self.other_nodes(&current)) {
+            let has_responded = match node.ping().await {
+                Ok(metadata) => {
+                    self.note_term(term_in(&metadata));
+                    true
+                }
+                Err(status) => TryError::of_node(&node.address, status).is_from_node(),
+            };
+            if has_responded {
+                self.outage_tracker.record_response();
+                return;
             }
-            Err(status) => TryError::of_node(&node.address, status).is_from_node(),
-        };
-        if has_responded {
-            self.outage_tracker.record_response();
         }
     }
 

@@ -276,3 +276,13 @@ async fn a_rejected_request_is_not_retried() {
     }
     assert_eq!(node.state().acquire_requests.len(), 4, "each of the four requests is sent once");
 }
+
+#[tokio::test]
+async fn a_new_clients_waiting_request_leaves_a_frozen_first_node() {
+    // The kernel accepts connections for this listener, and nothing reads from them.
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let healthy = FakeNode::start().await;
+    let client =
+        Client::connect([frozen.local_addr().unwrap().to_string(), healthy.address.clone()]).unwrap();
+    let _ = client.acquire("r").wait_up_to(Duration::from_secs(60)).await.unwrap();
+}
