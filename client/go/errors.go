@@ -19,7 +19,7 @@ type Violation struct {
 
 // Error is an error of the cluster or of this client.
 type Error struct {
-	// Reason is a code for programs, such as RESOURCE_NOT_FOUND. The .proto files list the cluster's codes. The client adds
+	// Reason is a code for programs, such as RESOURCE_NOT_FOUND. The manual lists the cluster's codes. The client adds
 	// UNREACHABLE, TOO_LATE, TIMED_OUT, and the codes of the Err… variables.
 	Reason string
 	// Message is a human-readable description that says what to do.

@@ -138,7 +138,7 @@ const CLOSED: &str = "CLOSED";
 
 impl Error {
     /// The cluster's reason code, such as `RESOURCE_NOT_FOUND` or `TOO_MANY_LEASES`. Match on it if the
-    /// variant is not specific enough. The `.proto` files list the reasons of each call. `None` if the error
+    /// variant is not specific enough. `docs/reference/errors.md` lists the reasons. `None` if the error
     /// has no reason code.
     pub fn reason(&self) -> Option<String> {
         let reason = match self {

@@ -21,7 +21,7 @@ export interface ErrorDetails {
 export class TollgateError extends Error {
   override name = "TollgateError";
   /**
-   * The cluster's reason code, such as `RESOURCE_NOT_FOUND` or `OVERLOADED`. The `.proto` files list them. The client
+   * The cluster's reason code, such as `RESOURCE_NOT_FOUND` or `OVERLOADED`. The manual lists them. The client
    * adds its own codes, such as `LEASE_LOST`, `TOO_LATE`, `TIMED_OUT` and `UNREACHABLE`.
    */
   readonly reason: string;
