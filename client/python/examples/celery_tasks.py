@@ -7,7 +7,7 @@ import os
 from typing import Any
 
 import httpx
-from celery import Celery, current_task
+from celery import Celery
 
 import tollgate_client as tollgate
 
@@ -20,10 +20,14 @@ client = tollgate.Client()
 http = httpx.Client(base_url=CRM, timeout=30)
 
 
-# Unlike a plain permit, a call frees its slot soon after its worker dies. `retries=0` leaves retries to Celery.
-@client.limited("hubspot/acme", consumer="sync", job_id=lambda _: current_task.request.id, max_wait=2, retries=0)
-def put_contact(contact: dict[str, object]) -> httpx.Response:
-    return http.put(f"/contacts/{contact['id']}", json=contact)
+def put_contact(task: Any, contact: dict[str, object]) -> httpx.Response:
+    def put(_: tollgate.Permit) -> httpx.Response:
+        return http.put(f"/contacts/{contact['id']}", json=contact)
+
+    # A backlog would hold every worker if its jobs waited at their first start.
+    max_wait = 2 if task.request.retries else 0
+    # Unlike a plain permit, a call frees its slot soon after its worker dies. `retries=0` leaves retries to Celery.
+    return client.call("hubspot/acme", put, consumer="sync", job_id=task.request.id, max_wait=max_wait, retries=0)
 
 
 # Celery counts each return to the queue as a retry, also for want of a permit. So `failures` are counted here.
@@ -31,7 +35,7 @@ def put_contact(contact: dict[str, object]) -> httpx.Response:
 def sync_contact(task: Any, contact: dict[str, object], failures: int = 0) -> None:
     """Enqueue it with `sync_contact.delay(contact)`."""
     try:
-        response = put_contact(contact)
+        response = put_contact(task, contact)
     except tollgate.Limited:
         # No worker gets a permit before the vendor accepts calls again.
         raise task.retry(countdown=1) from None

@@ -46,8 +46,10 @@ class Crm:
         # Each workflow counts its activities from 1.
         info = activity.info()
         job_id = f"{info.workflow_run_id}/{info.activity_id}"
+        # A backlog would hold every worker if its jobs waited at their first start.
+        max_wait = 0 if info.attempt == 1 else 2
         try:
-            response = await self.client.call("hubspot/acme", put, consumer="sync", job_id=job_id, max_wait=2, retries=0)
+            response = await self.client.call("hubspot/acme", put, consumer="sync", job_id=job_id, max_wait=max_wait, retries=0)
         except tollgate.Limited:
             # No worker gets a permit before the vendor accepts calls again.
             raise again(1) from None

@@ -58,15 +58,21 @@ def start(resources):
 
 @pytest.fixture
 def denying(resources: Cluster) -> Iterator[str]:
-    """A node that denies the first jobs once, and forwards other requests. Each job must keep an id of its own."""
+    """A node that denies the first jobs once, and forwards other requests. Each job must keep an id of its own, and wait
+    only when it returns."""
     asked: Counter[str] = Counter()
+    denied: set[str] = set()
+    waited: set[str] = set()
+    did_not_wait: set[str] = set()
 
     def answer(method: str, message: dict[str, Any]) -> Any:
         if method == "AcquirePermit":
             # The real nodes get no id, so that no job waits for a guessed time at their slots.
             job_id = message.pop("jobId", "")
             asked[job_id] += 1
+            (waited if float(message.get("maxWait", "0s").removesuffix("s")) else did_not_wait).add(job_id)
             if asked[job_id] == 1 and len(asked) <= 5:
+                denied.add(job_id)
                 return {"denied": {"reason": "DENIAL_REASON_LIMIT_EXHAUSTED", "retryAfter": "0.1s"}}
         return leader.post(method, json=message).json()
 
@@ -75,6 +81,9 @@ def denying(resources: Cluster) -> Iterator[str]:
         yield node.address
         resources.wait_for(lambda: not resources.held("hubspot/acme"))
     assert len(asked.keys() - {""}) == len(CONTACTS)
+    # One job in RQ's test has started before.
+    assert len(did_not_wait - {""}) >= len(CONTACTS) - 1
+    assert denied <= waited
 
 
 def run(start, *command, **environment):
