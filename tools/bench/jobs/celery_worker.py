@@ -17,13 +17,15 @@ def work(task: Any, name: str) -> None:
         http.get(f"/free/{name}")
         return
     http.get(f"/start/{name}")
+    is_urgent = name.startswith("urgent")
+    waits = os.environ["MODE"] != "no-first-wait" or is_urgent or task.request.retries > 0
     try:
         client.call(
             os.environ["NAME"],
             lambda _: http.get(f"/call/{name}"),
-            job_id=task.request.id if os.environ["MODE"] == "job-id" else None,
-            priority="high" if name.startswith("urgent") else "medium",
-            max_wait=2,
+            job_id=None if os.environ["MODE"] == "plain" else task.request.id,
+            priority="high" if is_urgent else "medium",
+            max_wait=2 if waits else 0,
             retries=0,
         )
     except tollgate.TollgateError as error:

@@ -1,7 +1,9 @@
 """Runs a backlog of jobs at a strict vendor in Celery and BullMQ, with and without `job_id`, and with BullMQ's own limiter.
 
+Two more variants meet a limit per second, with and without a wait at a job's first start.
+
 While the backlog lasts, urgent jobs and jobs that need no permit arrive. The variants run side by side, each with its own vendor,
-resource and queue. The exit status is 1 if a variant with `job_id` misses a bound.
+resource and queue. The exit status is 1 if a variant misses one of its bounds.
 """
 
 import argparse
@@ -24,8 +26,8 @@ from harness.bench.command import positive, run_benchmark
 from harness.bench.report import Report, missed_bounds, percent
 from vendor import Vendor
 
-LIMIT = 100
-# The numbers of extra jobs in each period.
+LIMIT, LIMIT_PER_SECOND = 100, 5
+# The numbers of extra jobs in each `--period`.
 FREE_JOBS, URGENT_JOBS = 20, 4
 # The variants begin this far apart, so that their bursts do not compete for the processor.
 STAGGER_S = 14
@@ -40,10 +42,19 @@ class Variant:
     title: str
     framework: str
     mode: str
+    is_per_second: bool = False
 
     @property
     def name(self) -> str:
-        return f"{self.framework}-{self.mode}"
+        return f"{self.framework}-{self.mode}{'-per-second' if self.is_per_second else ''}"
+
+    def bounds(self, period_s: int) -> dict[str, float]:
+        if self.mode == "no-first-wait":
+            # A call counts until its response, so a short window loses more of its rate.
+            return {"starts": 3, "free_s": 20, "urgent_s": 20, "share": 0.85, "429s": 0}
+        if self.mode == "job-id" and not self.is_per_second:
+            return {"starts": 3, "free_s": 5, "urgent_s": period_s, "share": 0.95, "429s": 0}
+        return {}
 
 
 VARIANTS = (
@@ -52,6 +63,8 @@ VARIANTS = (
     Variant("BullMQ with `jobId`", "bullmq", "job-id"),
     Variant("BullMQ without", "bullmq", "plain"),
     Variant("BullMQ's own limiter", "bullmq", "own-limiter"),
+    Variant(f"Celery at `{LIMIT_PER_SECOND}/s`, no wait at the first start", "celery", "no-first-wait", is_per_second=True),
+    Variant(f"Celery at `{LIMIT_PER_SECOND}/s`, a wait at each start", "celery", "job-id", is_per_second=True),
 )
 
 
@@ -60,9 +73,11 @@ class Trial:
 
     def __init__(self, variant: Variant, options: argparse.Namespace, cluster: Cluster, redis_url: str, stack: ExitStack) -> None:
         self._variant, self._options = variant, options
-        self._vendor = Vendor(LIMIT, options.period)
+        self._limit = LIMIT_PER_SECOND if variant.is_per_second else LIMIT
+        self._window_s: int = 1 if variant.is_per_second else options.period
+        self._vendor = Vendor(self._limit, self._window_s)
         self._enqueued_at: dict[str, float] = {}
-        cluster.apply(f'[[resource]]\nname = "{variant.name}"\nlimits = ["{LIMIT}/{options.period}s"]')
+        cluster.apply(f'[[resource]]\nname = "{variant.name}"\nlimits = ["{self._limit}/{self._window_s}s"]')
         environment = os.environ | {
             "TOLLGATE_NODES": cluster.addresses,
             "REDIS_URL": redis_url,
@@ -70,8 +85,8 @@ class Trial:
             "NAME": variant.name,
             "MODE": variant.mode,
             "CONCURRENCY": str(options.concurrency),
-            "LIMIT": str(LIMIT),
-            "PERIOD_S": str(options.period),
+            "LIMIT": str(self._limit),
+            "PERIOD_S": str(self._window_s),
         }
         start = start_celery if variant.framework == "celery" else start_bullmq
         self._enqueue = start(environment, stack)
@@ -86,13 +101,13 @@ class Trial:
         for number in range(self._options.jobs):
             await self._add(f"bulk-{number}")
         await asyncio.gather(self._trickle("free", FREE_JOBS), self._trickle("urgent", URGENT_JOBS))
-        await self._until_done(PATIENCE_S + self._options.period * self._options.jobs / LIMIT)
+        await self._until_done(PATIENCE_S + self._window_s * self._options.jobs / self._limit)
 
     def add_to(self, report: Report) -> None:
         vendor, title = self._vendor, self._variant.title
         starts = vendor.starts.total() / len(vendor.starts)
         free_s, urgent_s = self._longest_wait_s("free"), self._longest_wait_s("urgent")
-        later_s = self._longest_wait_s("free", after_s=self._options.period)
+        later_s = self._longest_wait_s("free", after_s=self._window_s)
         cells = (
             f"{starts:.1f}",
             f"{free_s:.1f} s",
@@ -104,10 +119,8 @@ class Trial:
         report.add(title, dict(zip(HEADINGS, cells, strict=True)))
         if vendor.repeated:
             report.add_misses(title, [f"{vendor.repeated} jobs ran twice"])
-        if self._variant.mode == "job-id":
-            values = {"starts": starts, "free_s": free_s, "urgent_s": urgent_s, "share": vendor.share(), "429s": vendor.refused}
-            bounds = {"starts": 3, "free_s": 5, "urgent_s": self._options.period, "share": 0.95, "429s": 0}
-            report.add_misses(title, missed_bounds(values, bounds))
+        values = {"starts": starts, "free_s": free_s, "urgent_s": urgent_s, "share": vendor.share(), "429s": vendor.refused}
+        report.add_misses(title, missed_bounds(values, self._variant.bounds(self._options.period)))
 
     async def _add(self, job: str) -> None:
         self._enqueued_at[job] = time.monotonic()
@@ -115,7 +128,8 @@ class Trial:
 
     async def _trickle(self, kind: str, per_period: int) -> None:
         """Adds jobs evenly, until the backlog's last window can begin."""
-        for number in range(per_period * (self._options.jobs - LIMIT) // LIMIT):
+        last_window_in_s = self._window_s * (self._options.jobs - self._limit) // self._limit
+        for number in range(max(1, per_period * last_window_in_s // self._options.period)):
             await asyncio.sleep(self._options.period / per_period)
             await self._add(f"{kind}-{number}")
 
@@ -166,15 +180,17 @@ def main() -> int:
     parser.add_argument("--jobs", type=positive, default=500, help="the size of the backlog (default: 500)")
     parser.add_argument("--period", type=positive, default=60, help=f"seconds for {LIMIT} calls (default: 60)")
     parser.add_argument("--concurrency", type=positive, default=8, help="jobs that a worker runs at once (default: 8)")
+    parser.add_argument("--per-second", action="store_true", help="run only the variants with a limit per second")
     options = parser.parse_args()
     if options.jobs < 2 * LIMIT:
         parser.error(f"--jobs must be at least {2 * LIMIT}")
+    variants = [variant for variant in VARIANTS if variant.is_per_second or not options.per_second]
 
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         cluster = stack.enter_context(Cluster(directory).with_slow_heartbeats())
         url = start_valkey(directory, stack)
-        trials = [Trial(variant, options, cluster, f"{url}/{database}", stack) for database, variant in enumerate(VARIANTS)]
+        trials = [Trial(variant, options, cluster, f"{url}/{database}", stack) for database, variant in enumerate(variants)]
         asyncio.run(run_all(trials))
 
     report = Report("worker", *HEADINGS)
