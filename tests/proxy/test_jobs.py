@@ -37,6 +37,35 @@ def test_each_job_gets_the_time_of_its_own_place(rig):
     assert in_line(rig) == 3
 
 
+def test_after_an_operators_change_the_screens_say_when_the_last_job_returns(rig):
+    def last_job():
+        usage = rig.cluster.command("resource", "usage", rig.resource)
+        return usage["last_job_in_seconds"], usage["last_job_only_returns"]
+
+    proxy = rig.start(SLOW.replace("4min", "day"))
+    assert [proxy.call(tollgate_job_id=job).status for job in "ab"] == [200, 429]
+    seconds, only_returns = last_job()
+    assert seconds > 80_000
+    assert not only_returns
+
+    rig.cluster.define(rig.resource, SLOW.replace("1/4min", "2/day"))
+    seconds, only_returns = last_job()
+    assert seconds <= 900
+    assert only_returns
+    assert "1 job will come back, and the last will return in about" in run(rig, "resource", "why", rig.resource).stdout
+
+    # The next denial brings a new forecast, and the end of the pause drops it.
+    rig.cluster.command("resource", "pause", rig.resource, "--for=10h")
+    assert proxy.call(tollgate_job_id="b").status == 429
+    seconds, only_returns = last_job()
+    assert seconds > 30_000
+    assert not only_returns
+    rig.cluster.command("resource", "resume", rig.resource)
+    seconds, only_returns = last_job()
+    assert seconds <= 900
+    assert only_returns
+
+
 def test_jobs_that_the_cache_answers_leave_no_place_behind(rig):
     proxy = rig.start(SLOW, CACHED)
     assert proxy.call("/first").status == 200

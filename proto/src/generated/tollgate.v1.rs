@@ -3172,7 +3172,8 @@ pub struct GetResourceUsageResponse {
     /// The denied jobs that will come back (`AcquirePermitRequest.job_id`). A template includes its instances' jobs.
     #[prost(uint64, tag = "21")]
     pub jobs_in_line: u64,
-    /// About how long until the last of them runs. Absent if there are none, or if an operator must act first.
+    /// About how long until the last of them runs, but see `last_job_only_returns`. Absent if there are none, or if an
+    /// operator must act first.
     #[prost(message, optional, tag = "22")]
     pub last_job_in: ::core::option::Option<::prost_types::Duration>,
     /// As GetClusterResponse.wall_time_ahead.
@@ -3181,6 +3182,10 @@ pub struct GetResourceUsageResponse {
     /// Up to 16 consumers whose direct calls or jobs a budget keeps denying.
     #[prost(message, repeated, tag = "24")]
     pub stopped_consumers: ::prost::alloc::vec::Vec<StoppedConsumer>,
+    /// Whether `last_job_in` is only the time until the last job returns, and asks again. That is so if an operator has
+    /// changed the resource since the jobs were denied, for example by raising a limit or ending a pause.
+    #[prost(bool, tag = "25")]
+    pub last_job_only_returns: bool,
 }
 /// A consumer whose requests are denied for a long time although the limit has room.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

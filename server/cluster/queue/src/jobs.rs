@@ -11,12 +11,12 @@ mod lines;
 mod rank_tree;
 
 use tollgate_limiter::{
-    Acquire, Denial, Forecast, JobId, JobsInLine, Limiter, Load, Nanos, ResourceName, WaitLine,
+    Acquire, Denial, Forecast, JobId, JobsInLine, Label, Limiter, Load, Nanos, ResourceName, WaitLine,
 };
 
 pub(crate) use self::lines::JobLines;
 pub use self::lines::MAX_JOBS;
-use self::lines::{GroupKey, Place};
+use self::lines::{GroupKey, Place, Rank};
 use crate::{QueueTime, WaitingQueue, queue::flow_key};
 
 /// The longest delay. SQS allows no more, Celery on Redis repeats a task whose delay exceeds an hour, and an
@@ -103,6 +103,17 @@ impl<C> WaitingQueue<C> {
         self.jobs.remove(id);
     }
 
+    /// Drops the forecasts for a resource's jobs, each until the next denial in its line. Call this after an
+    /// operator has changed the resource.
+    pub fn drop_job_forecasts(&mut self, resource: &ResourceName) {
+        self.jobs.drop_forecasts(resource);
+    }
+
+    /// Whether any denied job will come back.
+    pub fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty()
+    }
+
     /// Forgets some of the jobs that are long overdue. Call this several times a second.
     pub fn sweep_jobs(&mut self, now: Nanos) {
         self.jobs.sweep(now);
@@ -126,13 +137,22 @@ impl<C> WaitingQueue<C> {
         let forecast = self.forecast(job, alternative, Some(denial), limiter, now)?;
         let group = GroupKey::new(&choice, forecast.line());
         let load = forecast.load_of(&choice);
-        let rank = self.jobs.rank(&group, since, load, limiter);
-        // The waiting requests may be jobs of this line, so do not add the two.
         let waiting = self.waiting_load(job.acquire, alternative, &forecast, limiter);
-        let ahead = if waiting.amount > rank.ahead.amount { waiting } else { rank.ahead };
 
-        let due_in = forecast.due_in(ahead).unwrap_or(Nanos::MAX);
-        let last_due_in = rank.ahead_of_last.and_then(|ahead| forecast.due_in(ahead)).unwrap_or(due_in);
+        let rank = self.jobs.rank(&group, since, load, |_| true, limiter);
+        let (mut due_in, mut last_due_in) = due_times(&rank, waiting, |ahead| forecast.due_in(ahead));
+        // All jobs share the whole limit, and those without another budget's reserve also share the rest of
+        // it.
+        if forecast.meets_reserves() {
+            let shares_the_rest = |consumer: &Label| !forecast.has_other_reserve(consumer);
+            let rank = self.jobs.rank(&group, since, load, shares_the_rest, limiter);
+            let (own, last) = due_times(&rank, waiting, |ahead| forecast.due_beside_reserves(ahead));
+            last_due_in = last_due_in.max(last);
+            // A guess can be too late, and would then leave room unused.
+            if !forecast.is_guess() {
+                due_in = due_in.max(own);
+            }
+        }
         let place =
             Place { group, since, load, team: choice.team, last_runs_at: now.monotonic + last_due_in };
         Some(Prospect { place, due_in, is_guess: forecast.is_guess() })
@@ -181,6 +201,14 @@ impl<C> WaitingQueue<C> {
         }
         Load::default()
     }
+}
+
+/// When a job with this rank is due, and when the last job of its group is.
+fn due_times(rank: &Rank, waiting: Load, due_behind: impl Fn(Load) -> Option<Nanos>) -> (Nanos, Nanos) {
+    // The waiting requests may be jobs of this line, so do not add the two.
+    let ahead = if waiting.amount > rank.ahead.amount { waiting } else { rank.ahead };
+    let due_in = due_behind(ahead).unwrap_or(Nanos::MAX);
+    (due_in, rank.ahead_of_last.and_then(due_behind).unwrap_or(due_in))
 }
 
 /// A time in the second half of `bound`. Ids are hashes, so the jobs are spread evenly.

@@ -27,6 +27,8 @@ scripts! {
     jobs_cannot_be_called_back_early
     jobs_return_after_an_interruption
     jobs_use_each_kind_of_limit
+    jobs_allow_for_the_reserves_of_other_budgets
+    jobs_need_the_right_wait
     jobs_return_in_order_of_priority_and_fair_shares
     at_most_sixty_calls_of_low_priority_go_at_once
     a_backlog_of_low_priority_takes_turns

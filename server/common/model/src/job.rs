@@ -21,22 +21,23 @@ pub struct JobsInLine {
     /// Their number.
     #[n(0)]
     pub count: u64,
-    /// About how long until the last of them runs. `Nanos::MAX` if an operator must act first.
+    /// About how long until the last of them runs or returns. `Nanos::MAX` if an operator must act first.
     #[n(1)]
-    pub last_runs_in: Nanos,
+    pub last_in: Nanos,
+    /// Whether `last_in` is only the time of that job's return, because its forecast no longer holds.
+    #[cbor(n(2), default)]
+    pub last_only_returns: bool,
 }
 
 impl JobsInLine {
-    /// The time until the last job runs, if there is a job and that time is known.
+    /// The time until the last job runs or returns, if there is a job and that time is known.
     pub fn known_end(self) -> Option<Nanos> {
-        (self.count > 0 && self.last_runs_in < Nanos::MAX).then_some(self.last_runs_in)
+        (self.count > 0 && self.last_in < Nanos::MAX).then_some(self.last_in)
     }
 
     /// The jobs of two lines together.
     pub fn merge(self, other: JobsInLine) -> JobsInLine {
-        JobsInLine {
-            count: self.count + other.count,
-            last_runs_in: self.last_runs_in.max(other.last_runs_in),
-        }
+        let later = if self.last_in > other.last_in { self } else { other };
+        JobsInLine { count: self.count + other.count, ..later }
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn encode(
         waits.extend(jobs.known_end().map(|wait| (labels, seconds(wait))));
     }
     gauge(encoder, "jobs_in_line", "Denied jobs that will come back", None, counts)?;
-    let help = "Estimated time until the last job in line runs; absent if an operator must act first";
+    let help = "Estimated time until the last job in line runs, or until it returns if the resource has changed; \
+                absent if an operator must act first";
     gauge(encoder, "last_job_wait", help, Some(&Unit::Seconds), waits)
 }

@@ -72,6 +72,7 @@ pub fn figures(usage: ResourceUsage, troubles: Troubles) -> v1::GetResourceUsage
         times: Some(times(&delays)),
         jobs_in_line: delays.jobs.count,
         last_job_in: delays.jobs.known_end().map(duration),
+        last_job_only_returns: delays.jobs.last_only_returns,
         late_consumers: delays.late_consumers.iter().map(ToString::to_string).collect(),
         advertised_limit: advertised_limit(&delays),
         limits: usage.limits.into_iter().map(|figures| limit(figures, &delays)).collect(),

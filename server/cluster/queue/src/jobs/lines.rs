@@ -25,7 +25,7 @@ const OVERDUE_MAX: Nanos = Nanos::from_secs(15 * 60);
 /// How many jobs one sweep checks.
 const SWEPT_JOBS: usize = 1_000;
 
-/// The fair shares of further consumers are extrapolated from so many.
+/// The loads of further consumers are extrapolated from so many.
 const SAMPLED_CONSUMERS: usize = 16;
 
 #[derive(Debug, Default)]
@@ -70,8 +70,9 @@ struct Level {
 struct Group {
     key: Arc<GroupKey>,
     jobs: RankTree,
-    /// The forecast for the last job, as of the group's latest denial. `Nanos::MAX` if there is none.
-    last_runs_at: Nanos,
+    /// The forecast for the last job, as of the group's latest denial. `Nanos::MAX` if an operator must act
+    /// first, and `None` if the resource has changed since.
+    last_runs_at: Option<Nanos>,
     last_returns_at: Nanos,
 }
 
@@ -99,15 +100,24 @@ impl JobLines {
     }
 
     /// Counts what is ahead of a job with the load `own`: the earlier jobs of its group, all jobs of higher
-    /// priority, and the fair shares of other consumers.
-    pub(super) fn rank(&self, key: &GroupKey, since: Nanos, own: Load, limiter: &Limiter) -> Rank {
+    /// priority, and the fair shares of other consumers. It counts only the consumers that `competes`
+    /// selects.
+    pub(super) fn rank(
+        &self,
+        key: &GroupKey,
+        since: Nanos,
+        own: Load,
+        competes: impl Fn(&Label) -> bool,
+        limiter: &Limiter,
+    ) -> Rank {
         let Some(line) = self.resources.get(&key.resource).and_then(|lines| lines.get(&key.line)) else {
             return Rank::default();
         };
         let level = &line[key.priority as usize];
-        let more_urgent =
-            line[key.priority as usize + 1..].iter().fold(Load::default(), |sum, level| sum + level.load);
-        let behind = |earlier: Load| more_urgent + earlier + level.fair_shares(key, earlier + own, limiter);
+        let higher_levels = line[key.priority as usize + 1..].iter();
+        let more_urgent = higher_levels.fold(Load::default(), |sum, level| sum + level.load_of(&competes));
+        let behind =
+            |earlier: Load| more_urgent + earlier + level.fair_shares(key, earlier + own, &competes, limiter);
 
         let jobs = level.groups.get(&key.consumer).map(|group| &group.jobs);
         let earlier = jobs.map(|jobs| jobs.load_before(since)).unwrap_or_default();
@@ -139,7 +149,7 @@ impl JobLines {
             }
         }
         if let Some(group) = self.group_mut(&key) {
-            group.last_runs_at = last_runs_at;
+            group.last_runs_at = Some(last_runs_at);
             group.last_returns_at = group.last_returns_at.max(returns_at);
         }
     }
@@ -169,6 +179,17 @@ impl JobLines {
         }
         if lines.is_empty() {
             self.resources.remove(&key.resource);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    pub(super) fn drop_forecasts(&mut self, resource: &ResourceName) {
+        let Some(lines) = self.resources.get_mut(resource) else { return };
+        for group in lines.values_mut().flatten().flat_map(|level| level.groups.values_mut()) {
+            group.last_runs_at = None;
         }
     }
 
@@ -207,7 +228,7 @@ impl JobLines {
         let group = level.groups.entry(key.consumer.clone()).or_insert_with(|| {
             self.group_count += 1;
             let key = Arc::new(key.clone());
-            Box::new(Group { key, jobs: RankTree::default(), last_runs_at: since, last_returns_at: since })
+            Box::new(Group { key, jobs: RankTree::default(), last_runs_at: None, last_returns_at: since })
         });
         group.jobs.insert(since, load);
         group.key.clone()
@@ -220,12 +241,32 @@ impl JobLines {
 }
 
 impl Level {
-    /// The load that the other consumers are granted while the consumer of `key` is granted `own`.
-    fn fair_shares(&self, key: &GroupKey, own: Load, limiter: &Limiter) -> Load {
+    /// The load of the consumers that `competes` selects.
+    fn load_of(&self, competes: impl Fn(&Label) -> bool) -> Load {
+        let mut sampled_calls = 0;
+        let mut competing_calls = 0;
+        for (consumer, group) in self.groups.iter().take(SAMPLED_CONSUMERS) {
+            let calls = group.jobs.load().calls;
+            sampled_calls += calls;
+            if competes(consumer) {
+                competing_calls += calls;
+            }
+        }
+        self.load.scaled(competing_calls, sampled_calls)
+    }
+
+    /// The load that the competing consumers are granted while the consumer of `key` is granted `own`.
+    fn fair_shares(
+        &self,
+        key: &GroupKey,
+        own: Load,
+        competes: impl Fn(&Label) -> bool,
+        limiter: &Limiter,
+    ) -> Load {
         let weight = |consumer| u64::from(limiter.weight(&key.resource, consumer));
         let others = self.groups.iter().filter(|(consumer, _)| **consumer != key.consumer);
         let mut shares = Load::default();
-        for (consumer, group) in others.take(SAMPLED_CONSUMERS) {
+        for (consumer, group) in others.take(SAMPLED_CONSUMERS).filter(|(consumer, _)| competes(consumer)) {
             let load = group.jobs.load();
             let share = own.scaled(weight(consumer), weight(&key.consumer));
             shares = shares + load.scaled(share.amount.min(load.amount), load.amount);
@@ -237,11 +278,12 @@ impl Level {
 
 impl Group {
     fn summary(&self, now: Nanos) -> JobsInLine {
-        let last_runs_in = match self.last_runs_at {
-            Nanos::MAX => Nanos::MAX,
-            runs_at => runs_at.max(self.last_returns_at).saturating_sub(now),
+        let last_in = match self.last_runs_at {
+            Some(Nanos::MAX) => Nanos::MAX,
+            Some(runs_at) => runs_at.max(self.last_returns_at).saturating_sub(now),
+            None => self.last_returns_at.saturating_sub(now),
         };
-        JobsInLine { count: self.jobs.load().calls, last_runs_in }
+        JobsInLine { count: self.jobs.load().calls, last_in, last_only_returns: self.last_runs_at.is_none() }
     }
 }
 
@@ -276,7 +318,7 @@ mod tests {
             lines.put(JobId(number), place, Nanos::ZERO, &limiter);
         }
         assert_eq!(lines.jobs.len(), MAX_GROUPS);
-        let without_place = lines.rank(&GroupKey::new(&acquire, None), Nanos::MAX, load, &limiter);
+        let without_place = lines.rank(&GroupKey::new(&acquire, None), Nanos::MAX, load, |_| true, &limiter);
         assert_eq!(without_place.ahead.calls, MAX_GROUPS as u64);
 
         for _ in 0..MAX_GROUPS / SWEPT_JOBS {

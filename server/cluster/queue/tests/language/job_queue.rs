@@ -1,8 +1,9 @@
 //! A first-in, first-out job queue in front of the leader. A worker asks for a permit, and after a denial
 //! puts its job back for `retry_after`.
 //!
-//! * `workers COUNT [max_wait=2s] [takes=50ms] [poll=SPAN] [ids=false]` sets the workers, the duration of
-//!   their calls, and how often the framework looks for due jobs.
+//! * `workers COUNT [max_wait=2s] [first_wait=SPAN] [takes=50ms] [poll=SPAN] [ids=false]` sets the workers,
+//!   the duration of their calls, and how often the framework looks for due jobs. `first_wait` replaces
+//!   `max_wait` at a job's first start.
 //! * `jobs COUNT RESOURCE [every=SPAN] [priority=…] [subjects=N] [calls=N] [uses=…] [purged=true]` adds jobs.
 //!   A purged job is dropped at its first denial. Jobs with `calls=0` stand for the rest of the application,
 //!   and those with `deferred=true` wait without an id or a worker.
@@ -39,6 +40,7 @@ pub struct Framework {
     workers: usize,
     busy: usize,
     max_wait: Nanos,
+    first_wait: Nanos,
     takes: Nanos,
     poll: Nanos,
     has_ids: bool,
@@ -74,6 +76,7 @@ impl ScriptRunner {
         let framework = &mut self.framework;
         framework.workers = required(args.next_pos(), "a count")?.parse()?;
         framework.max_wait = optional_arg_with(args, "max_wait", duration)?.unwrap_or(Nanos::from_secs(2));
+        framework.first_wait = optional_arg_with(args, "first_wait", duration)?.unwrap_or(framework.max_wait);
         framework.takes = optional_arg_with(args, "takes", duration)?.unwrap_or(Nanos::from_millis(50));
         framework.poll = optional_arg_with(args, "poll", duration)?.unwrap_or(Nanos(1));
         framework.has_ids = optional_arg(args, "ids")?.unwrap_or(true);
@@ -139,7 +142,8 @@ impl ScriptRunner {
             let last = jobs
                 .known_end()
                 .map_or("at an unknown time".to_owned(), |end| format!("in {} s", whole_seconds(end)));
-            output.push(format!("{} in line, the last runs {last}", jobs.count));
+            let verb = if jobs.last_only_returns { "returns" } else { "runs" };
+            output.push(format!("{} in line, the last {verb} {last}", jobs.count));
         }
         if span.is_none() {
             self.framework.end_trial(output)?;
@@ -177,7 +181,8 @@ impl ScriptRunner {
             return Ok(());
         }
         let acquire = job.acquire.clone();
-        let mut max_wait = if job.calls_made > 0 || job.is_deferred { HOUR } else { framework.max_wait };
+        let mut max_wait =
+            if job.calls_made > 0 || job.is_deferred { HOUR } else { framework.max_wait_of(index) };
         let id = framework.id_of(index);
         if let Some(id) = id {
             let job =
@@ -203,6 +208,7 @@ impl ScriptRunner {
         let framework = &mut self.framework;
         let now = self.now.monotonic;
         let id = framework.id_of(index);
+        let max_wait = framework.max_wait_of(index);
         let job = &mut framework.jobs[index];
         let mut denial = match answer {
             Ok(CommandOutcome::Granted(grant)) => {
@@ -219,12 +225,8 @@ impl ScriptRunner {
             other => return Err(format!("a job got {other:?}").into()),
         };
         if let Some(id) = id {
-            let request = JobRequest {
-                id,
-                acquire: &job.acquire,
-                max_wait: framework.max_wait,
-                call_time: &|_| framework.last_call_took,
-            };
+            let request =
+                JobRequest { id, acquire: &job.acquire, max_wait, call_time: &|_| framework.last_call_took };
             self.queue.schedule_job(request, &mut denial, &self.limiter, self.now);
         }
         denial.shorten_slot_waits(Denial::SLOT_WAIT_MAX);
@@ -247,6 +249,10 @@ impl Framework {
         let job = &self.jobs[index];
         let hash = ((self.earlier_jobs + index) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (self.has_ids && job.calls_made == 0 && !job.is_deferred).then_some(JobId(hash))
+    }
+
+    fn max_wait_of(&self, index: usize) -> Nanos {
+        if self.jobs[index].starts == 1 { self.first_wait } else { self.max_wait }
     }
 
     fn free_worker(&mut self, index: usize, now: Nanos) {

@@ -228,6 +228,7 @@ impl ScriptRunner {
             output.push(format!("rejected: {rejection}"));
         }
         self.queue.on_resource_changed(name);
+        self.queue.drop_job_forecasts(name);
         Ok(())
     }
 

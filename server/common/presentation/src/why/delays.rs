@@ -59,6 +59,9 @@ pub fn jobs(usage: &GetResourceUsageResponse) -> Option<Obstacle> {
         Some(wait) if wait.is_zero() => {
             format!("{jobs} should have come back by now. A job is forgotten when it is 15 minutes late.")
         }
+        Some(wait) if usage.last_job_only_returns => {
+            format!("{jobs} will come back, and the last will return in about {}.", duration::human(wait))
+        }
         Some(wait) => {
             format!("{jobs} will come back, and the last will run in about {}.", duration::human(wait))
         }

@@ -41,6 +41,17 @@ pub(crate) struct Claim<'a> {
     counter_override: Option<&'a RateCounter>,
 }
 
+/// The part of a limit that other budgets reserve at one time.
+#[derive(Clone, Copy)]
+pub(crate) struct Reserved {
+    /// The sum of their reserves.
+    pub amount: u64,
+    /// How much of that sum they have not used.
+    pub unused: u64,
+    /// How long until one of them opens or closes.
+    pub changes_in: Nanos,
+}
+
 impl<'a> Claim<'a> {
     pub(crate) fn new(
         budget_context: &BudgetContext<'a>,
@@ -111,6 +122,15 @@ impl<'a> Claim<'a> {
             wait = wait + self.next_check_in(then);
         }
         wait
+    }
+
+    /// The reserves that the consumer must leave to other budgets at `time`. `None` if there are none.
+    pub(crate) fn reserved_by_others(&self, time: Stamp) -> Option<Reserved> {
+        let in_force = self.other_reserves().filter(|(share, _)| self.is_reserve_in_force(share, time));
+        let amount = in_force.map(|(_, reserve)| reserve.amount()).reduce(u64::saturating_add)?;
+        let unused = self.parts_reserved_by_others(time) / self.parts_of_one_unit();
+        let unused = u64::try_from(unused).unwrap_or(amount);
+        Some(Reserved { amount, unused, changes_in: self.reserves_change_in(time) })
     }
 
     /// Returns how long after `time` to check a request again that is blocked because other budgets reserve
@@ -327,7 +347,11 @@ impl<'a> Claim<'a> {
 
     /// The amount that the request needs, in parts.
     fn requested_parts(&self) -> i128 {
-        i128::from(self.demand.amount) * parts_per_unit(self.params.kind) * share_parts(self.params.kind)
+        i128::from(self.demand.amount) * self.parts_of_one_unit()
+    }
+
+    fn parts_of_one_unit(&self) -> i128 {
+        parts_per_unit(self.params.kind) * share_parts(self.params.kind)
     }
 
     /// The other budgets' shares of this limit that include a reserve (a guaranteed amount), each with the

@@ -22,12 +22,12 @@ use crate::{
             evaluate::{available, time_until_room},
             request::{CallLabels, Demand},
         },
-        budgets::budget_of,
+        budgets::{BudgetContext, budget_of, claim::Claim},
         operations,
     },
     model::{
-        Acquire, CallScope, CircuitState, Denial, DenialReason, Limit, LimitKind, LimitName, Nanos,
-        PaceStatus, Scope, Stamp,
+        Acquire, Budget, CallScope, CircuitState, Denial, DenialReason, Label, Limit, LimitKind, LimitName,
+        Nanos, PaceStatus, Scope, Stamp,
     },
     state::ResourceState,
 };
@@ -141,16 +141,40 @@ impl Forecast<'_> {
     }
 
     /// The shortest time until the request is granted behind `ahead`. `None` if an operator must act first.
+    ///
+    /// A job is denied at once if this exceeds its wait, so it errs on the early side, and ignores reserves.
     pub fn earliest(&self, ahead: Load) -> Option<Nanos> {
-        self.time_behind(ahead, Pacing::AtOnce)
+        self.time_behind(ahead, Pacing::AtOnce, Reserves::Ignored)
     }
 
     /// When the request should come back, if it and the calls that are ahead are not to arrive together.
     pub fn due_in(&self, ahead: Load) -> Option<Nanos> {
-        self.time_behind(ahead, Pacing::Spread)
+        self.time_behind(ahead, Pacing::Spread, Reserves::Ignored)
     }
 
-    fn time_behind(&self, ahead: Load, pacing: Pacing) -> Option<Nanos> {
+    /// As `due_in`, if the request and `ahead` get only what other budgets do not reserve. So `ahead` must
+    /// leave out the consumers that [have such a reserve](Self::has_other_reserve).
+    pub fn due_beside_reserves(&self, ahead: Load) -> Option<Nanos> {
+        self.time_behind(ahead, Pacing::Spread, Reserves::Counted)
+    }
+
+    /// Whether any budget has a reserve that the request cannot use.
+    pub fn meets_reserves(&self) -> bool {
+        self.state.effective.budgets.iter().any(|budget| self.is_other_with_reserve(budget))
+    }
+
+    /// Whether the consumer's budget has a reserve that the request cannot use.
+    pub fn has_other_reserve(&self, consumer: &Label) -> bool {
+        budget_of(&self.state.effective, consumer).is_some_and(|budget| self.is_other_with_reserve(budget))
+    }
+
+    fn is_other_with_reserve(&self, budget: &Budget) -> bool {
+        budget.shares.iter().any(|share| share.reserve_percent > 0)
+            && budget_of(&self.state.effective, &self.acquire.consumer)
+                .is_none_or(|own| own.name != budget.name)
+    }
+
+    fn time_behind(&self, ahead: Load, pacing: Pacing, reserves: Reserves) -> Option<Nanos> {
         let room_in = self.blockage.ends_in?;
         if ahead.calls == 0 {
             return Some(room_in);
@@ -160,7 +184,7 @@ impl Forecast<'_> {
         for (index, limit) in self.state.effective.limits.iter().enumerate() {
             let applies = !limit.shadow && limit.counts(&self.acquire.operation);
             if applies && (self.is_blocked_by(&limit.name) || counts_all_calls(limit)) {
-                slowest = slowest.max(self.time_at_limit(index, ahead, pacing, at));
+                slowest = slowest.max(self.time_at_limit(index, ahead, pacing, reserves, at));
             }
         }
         if let Some(pace) = &self.blockage.pace {
@@ -172,7 +196,14 @@ impl Forecast<'_> {
     }
 
     /// How long from `at` the limit with this index takes to grant `ahead`, and to have room again.
-    fn time_at_limit(&self, index: usize, ahead: Load, pacing: Pacing, at: Stamp) -> Nanos {
+    fn time_at_limit(
+        &self,
+        index: usize,
+        ahead: Load,
+        pacing: Pacing,
+        reserves: Reserves,
+        at: Stamp,
+    ) -> Nanos {
         let limit = &self.state.effective.limits[index];
         let own = limit.weight(self.cost, &self.acquire.amounts);
         let line_unit = self.blocking_limit.and_then(|limit| limit.dimension.as_ref());
@@ -186,7 +217,7 @@ impl Forecast<'_> {
         let at_counters = keys.iter().filter_map(|key| {
             let scope_value = CallLabels::from_request(&self.acquire, key).scope_value(limit.scope)?;
             let demand = Demand { limit: index, scope_value, amount: own, fits: false };
-            Some(self.time_at_counter(&demand, units, pacing, at))
+            Some(self.time_at_counter(&demand, units, pacing, reserves, at))
         });
         let at_ceiling = self.ceiling_of(limit).map(|share| self.time_to_grant(&share, units, pacing));
         let at_turns = match limit.kind.period() {
@@ -199,11 +230,42 @@ impl Forecast<'_> {
     }
 
     /// How long from `at` a counter takes to grant the units that are `ahead`, and then has room for `own`.
-    fn time_at_counter(&self, own: &Demand, ahead: u64, pacing: Pacing, at: Stamp) -> Nanos {
+    fn time_at_counter(
+        &self,
+        own: &Demand,
+        ahead: u64,
+        pacing: Pacing,
+        reserves: Reserves,
+        at: Stamp,
+    ) -> Nanos {
         let kind = &self.state.effective.limits[own.limit].kind;
         let room_for = |amount| time_until_room(self.state, &Demand { amount, ..own.clone() }, at);
         let available = available(self.state, own, at).max(0).cast_unsigned();
-        let needed = ahead.saturating_add(own.amount);
+        if reserves == Reserves::Counted
+            && let Some(budgets) = BudgetContext::of(&self.state.effective, &self.acquire.consumer)
+            && let Some(reserved) = Claim::new(&budgets, self.state, own).reserved_by_others(at)
+        {
+            // A bucket's unused reserve stays full, so it takes nothing of the refill.
+            let unreserved = match kind {
+                LimitKind::TokenBucket(_) | LimitKind::LeakyBucket(_) => kind.clone(),
+                _ => kind.at_most(kind.amount().saturating_sub(reserved.amount)),
+            };
+            let room_for = |amount| {
+                let demand = Demand { amount, ..own.clone() };
+                room_for(amount).max(Claim::new(&budgets, self.state, &demand).wait_for_reserves(at))
+            };
+            let available = available.saturating_sub(reserved.unused);
+            let room = Room { kind: &unreserved, available, wait_for: &room_for };
+            // A budget that closes frees its reserve.
+            return self.time_in_room(&room, own.amount, ahead, pacing).min(reserved.changes_in);
+        }
+        self.time_in_room(&Room { kind, available, wait_for: &room_for }, own.amount, ahead, pacing)
+    }
+
+    /// How long `room` takes to grant the units that are `ahead`, and then to have `own` units left.
+    fn time_in_room(&self, room: &Room, own: u64, ahead: u64, pacing: Pacing) -> Nanos {
+        let Room { kind, available, wait_for: room_for } = *room;
+        let needed = ahead.saturating_add(own);
         let missing = needed.saturating_sub(available);
         let period = match kind {
             LimitKind::LeakyBucket(_) => return self.time_to_grant(kind, ahead, pacing),
@@ -267,6 +329,21 @@ impl Forecast<'_> {
 enum Pacing {
     AtOnce,
     Spread,
+}
+
+/// Whether the calls that are ahead must leave the reserves of other budgets unused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reserves {
+    Ignored,
+    Counted,
+}
+
+/// A counter, or its part that other budgets do not reserve.
+struct Room<'a> {
+    kind: &'a LimitKind,
+    available: u64,
+    /// Returns the time until an amount fits.
+    wait_for: &'a dyn Fn(u64) -> Nanos,
 }
 
 impl Blockage {

@@ -83,6 +83,7 @@ impl<C> Leader<C> {
         }
         self.finish_wall_step(entry);
         self.report_to_queue(node, entry, &applied.results, &freed_capacity);
+        self.drop_outdated_job_forecasts(node, &entry.commands, &applied.results);
 
         // Only the node that proposed the entry reports its calls, so that the metrics do not count them on
         // every node.

@@ -1,6 +1,6 @@
 //! Connects the requests that name a job with the queue's lines of jobs.
 
-use tollgate_limiter::{Acquire, CommandOutcome, CommandResult, JobsInLine, ResourceName};
+use tollgate_limiter::{Acquire, Command, CommandOutcome, CommandResult, JobsInLine, ResourceName};
 use tollgate_queue::{JobRequest, QueueTime};
 
 use crate::{
@@ -12,6 +12,24 @@ impl<C> Leader<C> {
     /// The jobs of each resource that has any.
     pub fn jobs_by_resource(&self, queue_time: QueueTime) -> Vec<(ResourceName, JobsInLine)> {
         self.waiters.queue.jobs_in_line(queue_time).map(|(resource, jobs)| (resource.clone(), jobs)).collect()
+    }
+
+    /// Drops the jobs' forecasts at the resources that an operator has changed with these applied commands.
+    pub fn drop_outdated_job_forecasts(
+        &mut self,
+        node: &Node<C>,
+        commands: &[Command],
+        results: &[CommandResult],
+    ) {
+        let queue = &mut self.waiters.queue;
+        if !queue.has_jobs() {
+            return;
+        }
+        let accepted = commands.iter().zip(results).filter(|(_, result)| result.is_ok());
+        let administered = accepted.filter_map(|(command, _)| command.administered_resource());
+        for resource in administered.chain(node.machine.limiter().changed_instances()) {
+            queue.drop_job_forecasts(resource);
+        }
     }
 
     /// Whether the request is a job's, and would wait for a permit that cannot come in time.
