@@ -143,6 +143,11 @@ impl Database for Sqlite {
         Ok(self.connection.execute_batch(&sql.replace("SERIAL_KEY", "INTEGER PRIMARY KEY"))?)
     }
 
+    fn has_table(&mut self, name: &str) -> Result<bool> {
+        let select = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = $1";
+        Ok(!self.query(select, vec![name.into()])?.is_empty())
+    }
+
     /// Identifies the file by its inode number and its creation time, because file systems reuse inode
     /// numbers.
     fn identity(&mut self) -> Result<String> {

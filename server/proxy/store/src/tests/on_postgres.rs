@@ -23,6 +23,14 @@ async fn start_two_proxies_with_calls(database: &TestDatabase) -> ([Store; 2], V
     ([first, second], ids)
 }
 
+/// Lets 15 seconds pass in which only `survivor` sends heartbeats, so that all other proxies count as dead.
+async fn outlive_other_proxies(database: &TestDatabase, survivor: &Store) {
+    for _ in 0..5 {
+        database.advance(Duration::from_secs(3));
+        survivor.heartbeat().await.unwrap();
+    }
+}
+
 /// Why the queue of each call is paused. An empty string means that it is not paused.
 async fn pause_reasons(store: &Store, ids: &[CallId]) -> Vec<String> {
     join_all(ids.iter().map(|id| async { queue_of(store, *id).await.hold })).await
@@ -70,11 +78,7 @@ async fn calls_stay_paused_after_a_database_failover_with_a_lost_commit_or_a_dea
         if !is_second_dead {
             second.heartbeat().await.unwrap();
         }
-        // Let 15 seconds pass, so that the second proxy counts as dead. That must not end the pause.
-        for _ in 0..5 {
-            database.advance(Duration::from_secs(3));
-            first.heartbeat().await.unwrap();
-        }
+        outlive_other_proxies(&database, &first).await;
         assert_eq!(pause_reasons(&first, &ids).await, ["RESTORED"; 2], "{data_loss_sql}");
 
         // A later switchover that loses nothing does not undo the loss.
@@ -83,6 +87,89 @@ async fn calls_stay_paused_after_a_database_failover_with_a_lost_commit_or_a_dea
         assert_eq!(pause_reasons(&first, &ids).await, ["RESTORED"; 2], "{data_loss_sql}");
         assert_eq!(first.refresh_hold(), RefreshHold::Idle, "{data_loss_sql}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: run server/proxy/store/test-postgres"]
+async fn a_proxy_that_reconnects_late_ends_the_pause_unless_its_last_commit_was_lost() {
+    let lose_commit = "UPDATE tollgate_proxies SET last_commit = last_commit - 1 WHERE name = 'other:7680'";
+    for (data_loss_sql, expected) in [("", ["", "PAUSED"]), (lose_commit, ["RESTORED"; 2])] {
+        let database = TestDatabase::postgres();
+        let ([first, late], ids) = start_two_proxies_with_calls(&database).await;
+        simulate_restore(&database);
+        database.with_connection(|connection| connection.define(data_loss_sql)).unwrap();
+        outlive_other_proxies(&database, &first).await;
+        assert_eq!(pause_reasons(&first, &ids).await, ["RESTORED"; 2]);
+
+        // Any write confirms, and makes the proxy count as alive again.
+        late.writer.write(|_| Ok(())).await.unwrap();
+        assert_eq!(pause_reasons(&first, &ids).await, expected);
+        assert_eq!(first.proxies_behind(1).await.unwrap().len(), 2);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: run server/proxy/store/test-postgres"]
+async fn a_proxy_that_has_not_reconnected_since_a_failover_holds_up_only_the_pause() {
+    let database = TestDatabase::postgres();
+    let ([first, dead], ids) = start_two_proxies_with_calls(&database).await;
+    let queue = claim_due_queues(&dead).await[0];
+    begin_attempt(&dead, ids[0]).await;
+    let waiting = accept(&dead, new_call()).await;
+    let _lock = dead.lock_grant("crm".to_owned()).await.unwrap().unwrap();
+    simulate_restore(&database);
+    // A real failover also ends the server process that has taken the lock.
+    execute_sql(&first, "UPDATE tollgate_grants SET backend = 0").await;
+    outlive_other_proxies(&database, &first).await;
+
+    assert_eq!(state_of(&first, ids[0]).await, State::Unknown);
+    assert_eq!(first.proxies_behind(1).await.unwrap(), [database.settings().proxy_name]);
+    assert!(first.lock_grant("crm".to_owned()).await.unwrap().is_ok());
+    first.resume(Selector::default(), |_| None).await.unwrap();
+    assert!(claim_due_queues(&first).await.contains(&queue));
+
+    // The key rotates, although the dead proxy has only the old key.
+    let Settings { key: old_key, .. } = database.settings();
+    let key = Key::from_secret(&"n".repeat(32)).unwrap();
+    first.leave().await.unwrap();
+    let rotated = Settings { key, old_key: Some(old_key), ..database.settings() };
+    let restarted = database.open_with(rotated).await.unwrap();
+    restarted.heartbeat().await.unwrap();
+    assert!(!restarted.shared.keyring.read().is_rotation_pending);
+
+    // The next failover does not wait for the dead proxy.
+    simulate_restore(&database);
+    restarted.heartbeat().await.unwrap();
+    assert_eq!(pause_reasons(&restarted, &[waiting]).await, [""]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: run server/proxy/store/test-postgres"]
+async fn a_dump_that_was_loaded_on_top_of_a_store_is_named_as_the_cause() {
+    for dumped_row in [
+        "INSERT INTO tollgate_store (id, key_hash) SELECT id / 2, key_hash FROM tollgate_store",
+        "INSERT INTO tollgate_identity (identity) VALUES ('before a failover')",
+    ] {
+        let database = TestDatabase::postgres();
+        execute_sql(&database.open().await, dumped_row).await;
+        let error = database.open_with(database.settings()).await.err();
+        assert!(matches!(&error, Some(Error::Unavailable(message)) if message.contains("dump")), "{error:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: run server/proxy/store/test-postgres"]
+async fn a_running_proxy_does_not_compete_with_the_load_of_a_dump() {
+    let database = TestDatabase::postgres();
+    let store = database.open().await;
+    let outcome = database.with_connection(|load| {
+        load.define("DROP SCHEMA public CASCADE; CREATE SCHEMA public")?;
+        // A proxy that created this table too would wait for the load's transaction.
+        load.define("BEGIN; CREATE TABLE tollgate_calls (seq BIGINT)")?;
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        Ok(runtime.block_on(store.heartbeat()))
+    });
+    assert!(matches!(&outcome, Ok(Err(Error::Misconfigured(_)))), "{outcome:?}");
 }
 
 #[tokio::test]
