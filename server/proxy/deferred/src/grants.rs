@@ -64,6 +64,13 @@ impl GrantTable for StoredGrants {
         Box::pin(async { self.0.grants(only_grant).await.map_err(public_message) })
     }
 
+    fn has_tenant_change_after(&self, version: u64) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move {
+            let changes = self.0.tenants_after(version.cast_signed()).await.map_err(public_message)?;
+            Ok(!changes.is_empty())
+        })
+    }
+
     fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>> {
         Box::pin(async {
             // The outer error is a failure of the store. The inner one says why the grant cannot be locked,

@@ -34,6 +34,9 @@ pub trait GrantTable: Send + Sync {
     /// that id.
     fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>>;
 
+    /// Whether a tenant has been connected or removed after the change with this version.
+    fn has_tenant_change_after(&self, version: u64) -> BoxFuture<'_, Result<bool, String>>;
+
     /// Locks a grant, and returns its record, which is empty at first. The inner error says who has the lock.
     fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>>;
 }
