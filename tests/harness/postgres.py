@@ -79,6 +79,10 @@ class Postgres(ExitStack):
         self.process.send_signal(signal.SIGINT)
         self.process.wait()
 
+    def promote(self) -> None:
+        """Makes a standby the primary."""
+        assert self.run("psql", self.url(), "-At", "--command=SELECT pg_promote()") == "t\n"
+
     def start_pooler(self) -> str:
         """Starts PgBouncer in transaction mode for all databases, and returns its URL."""
         assert PGBOUNCER, "PgBouncer is not installed"

@@ -239,7 +239,7 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
 
     def switch_over():
         primary.stop()
-        assert standby.run("psql", standby.url(), "-At", "--command=SELECT pg_promote()") == "t\n"
+        standby.promote()
 
     def drill(dump):
         """Starts a proxy on the dump, whose tokens are all spent and due. Its own cluster knows of no refresh."""

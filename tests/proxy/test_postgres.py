@@ -1,13 +1,18 @@
-"""PostgreSQL as people run it: with their certificates, and with a standby."""
+"""PostgreSQL as people run it: with their certificates and roles, with a standby, and with dumps."""
 
+import os
+import re
 import shutil
 import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 
+from customers import Crm, account, connect, remove
 from deferring import Deferring
 from harness import Postgres, eventually
+from rig import ROOMY
 
 
 def issue(directory, name, common_name, *extensions, authority="ca"):
@@ -91,7 +96,7 @@ def test_a_backlog_continues_after_a_switchover_unless_commits_were_lost(rig, po
         primary.stop()
         if not is_lossless:
             standby.start()
-        standby.run("psql", standby.url(), "--command=SELECT pg_promote()")
+        standby.promote()
         assert eventually(lambda: all("works again" in proxy.log.read_text() for proxy in proxies))
         rig.cluster.command("resource", "resume", rig.resource)
         if not is_lossless:
@@ -108,3 +113,80 @@ def test_a_host_that_never_responds_is_passed_over(rig, postgres):
         calls = Deferring(rig, f"{url}?connect_timeout=2")
         calls.start()
         assert eventually(lambda: calls.submit().status == 202)
+
+
+def test_reads_and_writes_leave_an_old_primary_that_is_still_readable(rig, postgres):
+    with Postgres("fsync=off") as old, Postgres("fsync=off", primary=old) as new:
+        calls = Deferring(rig, f"postgres://tollgate@127.0.0.1:{old.port},127.0.0.1:{new.port}/postgres")
+        proxy = calls.start()
+        before = calls.defer("/before")
+        assert calls.ends(before) == ["succeeded"]
+
+        # No server allows writes. The log names that cause too, although it is not the outage's first.
+        old.stop()
+        assert eventually(lambda: "the store has failed" in proxy.log.read_text())
+        (old.directory / "data/standby.signal").touch()
+        old.start()
+        assert eventually(lambda: "read-only" in proxy.log.read_text())
+        assert eventually(lambda: calls.state(before) == "succeeded")
+
+        new.promote()
+        assert eventually(lambda: "works again" in proxy.log.read_text())
+        assert calls.ends(calls.defer("/after")) == ["succeeded"]
+        assert rig.vendor.paths() == ["/before", "/after"]
+
+        # Both connections have moved, and further calls open no others.
+        def backends():
+            others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
+            return set(new.run("psql", new.url(), "-At", f"--command=SELECT pid FROM pg_stat_activity WHERE {others}").split())
+
+        connected = backends()
+        assert calls.ends(calls.defer("/later")) == ["succeeded"]
+        assert len(connected & backends()) == 2
+
+
+def test_a_role_needs_no_right_to_create_tables_unless_a_migration_is_due(rig, postgres):
+    admin = postgres.new_database()
+    postgres.run("psql", admin, "--command=CREATE ROLE narrow LOGIN; GRANT CREATE ON SCHEMA public TO narrow")
+    calls = Deferring(rig, admin.replace("tollgate@", "narrow@"))
+    calls.start()
+    postgres.run("psql", admin, "--command=REVOKE CREATE ON SCHEMA public FROM narrow, PUBLIC")
+    calls.restart()
+    assert calls.ends(calls.defer()) == ["succeeded"]
+
+
+def test_a_running_proxy_repairs_the_grants_of_a_dump_that_is_restored_as_in_the_manual(rig, postgres):
+    def follow(words):
+        manual = (Path(__file__).parents[2] / "docs/operating/backup.md").read_text()
+        command = next(block for block in re.findall(r"```text\n(.*?)```", manual, re.DOTALL) if words in block)
+        variables = {"PATH": f"{postgres.programs}:{os.environ['PATH']}", "STORE": calls.store, "ADMIN": postgres.url()}
+        return subprocess.run(command, shell=True, cwd=rig.directory, env=variables, capture_output=True).returncode
+
+    crm, calls = Crm(rig), Deferring(rig, postgres.url("tollgate"))
+    assert follow("CREATE DATABASE") == 0
+    stopped, running = (
+        rig.start_template(ROOMY, crm.config(), f"--state-dir={rig.directory / name}", *calls.flags()) for name in "12"
+    )
+    calls.proxy = running
+    assert connect(stopped, "old", {"refresh_token": crm.authorize("old")}).status == 200
+    assert follow("pg_dump") == 0
+
+    # The running proxy only reads these tokens. Each change waits for a poll of that proxy.
+    crm.valid.clear()
+    assert account(stopped, "old") == "old"
+    for tenant in "new", "removed":
+        assert connect(stopped, tenant, {"refresh_token": crm.authorize(tenant)}).status == 200
+    assert running.call("/_tenants").status == 200
+    assert (remove(stopped, "removed").status, stopped.stop()) == (200, 0)
+
+    assert follow("ON_ERROR_STOP") != 0, "the database already has a store"
+    assert (follow("CREATE DATABASE"), follow("ON_ERROR_STOP")) == (0, 0)
+    for tenant in "new", "removed":
+        assert eventually(lambda tenant=tenant: re.search(f"has lost a tenant.*/{tenant}", running.log.read_text()))
+    assert not re.search("has lost a tenant.*/old", running.log.read_text())
+    crm.valid.clear()
+    assert eventually(
+        lambda: [account(running, tenant) for tenant in ("old", "new", "removed")] == ["old", "new", "NO_CREDENTIAL"]
+    )
+    assert (running.call("/_tenants").status, crm.revoked) == (200, set())
+    assert postgres.run("psql", calls.store, "-At", "--command=SELECT COUNT(*) FROM tollgate_grants") == "2\n"
