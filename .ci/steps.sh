@@ -134,18 +134,21 @@ macos() {
   .ci/check-macos
 }
 
-# `just nightly` builds the last release from its commit. This step uses the release's binary, if it lies beside the checkout.
+# This step uses the last release's binary, if it lies beside the checkout. Otherwise --all builds it from its commit.
 rolling_upgrade() {
   local version commit archive
   read -r version commit < <(tail -n 1 tests/released/commits.txt)
   archive=../shared/released/$version/tollgate-$commit-$(uname -m).xz
-  if [ ! -f "$archive" ]; then
-    .ci/skip machine "the rolling upgrade: there is no binary of $version, and tests/released/upgrade would have to build it"
+  if [ -f "$archive" ]; then
+    xz --decompress --stdout "$archive" >"target/tollgate-$version"
+    chmod +x "target/tollgate-$version"
+    tests/released/upgrade "target/tollgate-$version"
+  elif [ -n "${TOLLGATE_TEST_ALL:-}" ] && git cat-file -e "$commit" 2>/dev/null; then
+    tests/released/upgrade
+  else
+    .ci/skip machine "the rolling upgrade: there is no binary of $version; --all builds it, if the clone has its commit"
     return $skipped
   fi
-  xz --decompress --stdout "$archive" >"target/tollgate-$version"
-  chmod +x "target/tollgate-$version"
-  tests/released/upgrade "target/tollgate-$version"
 }
 
 # Seeds 1 to 350, and the seeded bugs, each of which a checker must catch.
