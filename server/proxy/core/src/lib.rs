@@ -87,7 +87,7 @@ pub mod toolkit {
 pub mod tenants {
     pub use crate::{
         config::TenantSecrets,
-        credential::{GrantFile, GrantTable, LockedRow, RowLock, Trigger},
+        credential::{GrantFile, GrantTable, LockedRow, RowLock, Trigger, VaultError},
         tenant::{
             FormerGrants, NamedTenant, TenantStatus, apply_change, cache_saved_grant, has_refresh_tokens,
             list_tenants,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tollgate_proxy::{
-    tenants::{GrantTable, LockedRow, RowLock, Trigger, cache_saved_grant},
+    tenants::{GrantTable, LockedRow, RowLock, Trigger, VaultError, cache_saved_grant},
     toolkit::Context,
 };
 use tollgate_store::{Error, GrantLock, RefreshHold, Store};
@@ -60,34 +60,32 @@ impl GrantTable for StoredGrants {
         }
     }
 
-    fn records(&self, only_grant: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {
-        Box::pin(async { self.0.grants(only_grant).await.map_err(public_message) })
+    fn records(&self, only_grant: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, VaultError>> {
+        Box::pin(async { self.0.grants(only_grant).await.or(Err(VaultError::StoreDown)) })
     }
 
-    fn has_tenant_change_after(&self, version: u64) -> BoxFuture<'_, Result<bool, String>> {
+    fn has_tenant_change_after(&self, version: u64) -> BoxFuture<'_, Result<bool, VaultError>> {
         Box::pin(async move {
-            let changes = self.0.tenants_after(version.cast_signed()).await.map_err(public_message)?;
+            let changes = self.0.tenants_after(version.cast_signed()).await.or(Err(VaultError::StoreDown))?;
             Ok(!changes.is_empty())
         })
     }
 
-    fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>> {
+    fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, VaultError>> {
         Box::pin(async {
             // The outer error is a failure of the store. The inner one says why the grant cannot be locked,
             // and is passed on.
-            let locked = self.0.lock_grant(grant).await.map_err(public_message)?;
-            Ok(locked.map(|(lock, record)| (Box::new(LockedGrant(lock)) as Box<dyn LockedRow>, record)))
+            let locked = self.0.lock_grant(grant).await.or(Err(VaultError::StoreDown))?;
+            let (lock, record) = locked.map_err(VaultError::Busy)?;
+            Ok((Box::new(LockedGrant(lock)) as Box<dyn LockedRow>, record))
         })
     }
 }
 
 impl LockedRow for LockedGrant {
-    fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.0.save(version.cast_signed(), record).await.map_err(public_message) })
+    fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(
+            async move { self.0.save(version.cast_signed(), record).await.or(Err(VaultError::StoreDown)) },
+        )
     }
-}
-
-/// Callers get this message, so it leaves out the cause, which may name hosts and users of the database.
-fn public_message(_: Error) -> String {
-    "the store does not work; the proxy's log says why".to_owned()
 }

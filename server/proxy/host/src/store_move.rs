@@ -156,7 +156,7 @@ async fn move_grants(grants: &[GrantFile], location: Location, key: Key) -> Resu
         if let Err(move_error) = grant.move_to(&table).await {
             // If the database has failed, its own error says more.
             let database_error = store.problem();
-            return Err(database_error.map_or(move_error, |error| error.to_string()));
+            return Err(database_error.map_or(move_error.to_string(), |error| error.to_string()));
         }
     }
     store.leave().await.map_err(|error| error.to_string())

@@ -23,7 +23,8 @@ use tollgate_vendors::{
 pub use self::{
     mask::{Mask, MaskedBody},
     oauth::{
-        Grant, GrantFile, GrantId, GrantTable, Grants, LockedRow, Owner, Record, RowLock, Trigger, read_key,
+        Grant, GrantFile, GrantId, GrantTable, Grants, LockedRow, Owner, Record, RowLock, Trigger,
+        VaultError, read_key,
     },
     tenant_secrets::{hashes_of_files, lacks_secrets},
     tenants::{Tenants, instance_of},

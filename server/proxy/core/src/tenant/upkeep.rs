@@ -158,7 +158,7 @@ async fn register_and_erase_grants(context: &Context, upstreams: &Upstreams, sna
 
     // The next round tries again.
     if let Some(problem) = problems.first() {
-        debug!(problem, "could not update a grant");
+        debug!(problem = problem.to_string(), "could not update a grant");
     }
 }
 

@@ -14,7 +14,10 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use tokio::task::spawn_blocking;
 
-use super::record::{FORMAT, GrantId, Record};
+use super::{
+    error::VaultError,
+    record::{FORMAT, GrantId, Record},
+};
 
 /// The format of a file that only says to which database ("store") its grant has moved. The file is kept
 /// because a proxy that finds none would use the first token again. Version 0.4.0 does not know this format,
@@ -45,12 +48,10 @@ pub struct LockedFile {
 
 impl Directory {
     /// Creates the directory, and checks that the proxy can write to it.
-    pub fn prepare(&self) -> Result<(), String> {
+    pub fn prepare(&self) -> Result<(), VaultError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
         let written = created.and_then(|()| NamedTempFile::new_in(&self.0));
-        written.map(drop).map_err(|error| {
-            format!("--state-dir {}: cannot store refresh tokens: {error}", self.0.display())
-        })
+        written.map(drop).map_err(|error| VaultError::UnusableDirectory(self.0.clone(), error))
     }
 
     pub fn file(&self, id: &GrantId) -> PathBuf {
@@ -59,13 +60,13 @@ impl Directory {
 
     /// The ids of all grants that have a file. A proxy creates the directory only for its first grant, so it
     /// may be missing.
-    pub async fn ids(&self) -> Result<Vec<GrantId>, String> {
+    pub async fn ids(&self) -> Result<Vec<GrantId>, VaultError> {
         blocking(&self.0, list).await
     }
 
     /// The records in all files that can be read. A damaged file must not hide the others, so only
     /// [`Directory::record`] reports it.
-    pub async fn records(&self) -> Result<Vec<Record>, String> {
+    pub async fn records(&self) -> Result<Vec<Record>, VaultError> {
         let mut records = Vec::new();
         for id in self.ids().await? {
             if let Ok(Some(record)) = self.record(&id).await {
@@ -76,7 +77,7 @@ impl Directory {
     }
 
     /// Reads a grant's file without its lock. `None` if the grant has no file, or has moved.
-    pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, String> {
+    pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, VaultError> {
         let file = self.file(id);
         let id = id.clone();
         match blocking(&file, move |file| read(file, &id)).await? {
@@ -86,7 +87,7 @@ impl Directory {
     }
 
     /// Locks and reads a grant's file. `None` if another task or process has the lock.
-    pub async fn try_lock(&self, id: &GrantId) -> Result<Option<(LockedFile, Content)>, String> {
+    pub async fn try_lock(&self, id: &GrantId) -> Result<Option<(LockedFile, Content)>, VaultError> {
         let file = self.file(id);
         let id = id.clone();
         let try_lock = move |file: &Path| {
@@ -105,16 +106,16 @@ impl Directory {
 
 impl LockedFile {
     /// Replaces the file atomically, and returns when the new content is on disk.
-    pub async fn save(&self, content: &impl Serialize) -> Result<(), String> {
-        let bytes = serde_json::to_vec(content).map_err(|error| error.to_string())?;
+    pub async fn save(&self, content: &impl Serialize) -> Result<(), VaultError> {
+        let bytes = serde_json::to_vec(content).expect("a record is valid JSON");
         blocking(&self.file, move |file| replace(file, &bytes)).await
     }
 
-    pub async fn mark_moved(&self, store: u64) -> Result<(), String> {
+    pub async fn mark_moved(&self, store: u64) -> Result<(), VaultError> {
         self.save(&Moved { format: FORMAT_MOVED, moved_to_store: store }).await
     }
 
-    pub async fn erase(&self) -> Result<(), String> {
+    pub async fn erase(&self) -> Result<(), VaultError> {
         blocking(&self.file, |file| fs::remove_file(file)).await
     }
 }
@@ -123,10 +124,13 @@ impl LockedFile {
 async fn blocking<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, VaultError> {
     let owned = path.to_owned();
     let done = spawn_blocking(move || work(&owned)).await.unwrap_or_else(|error| Err(error.into()));
-    done.map_err(|error| format!("{}: {error}", path.display()))
+    done.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => VaultError::DamagedFile(path.to_owned()),
+        _ => VaultError::Io(path.to_owned(), error),
+    })
 }
 
 fn list(directory: &Path) -> io::Result<Vec<GrantId>> {
@@ -154,7 +158,7 @@ fn read(file: &Path, id: &GrantId) -> io::Result<Content> {
         return Ok(Content::Moved(moved_to_store));
     }
     let Ok(mut record @ Record { format: FORMAT, .. }) = serde_json::from_slice(&bytes) else {
-        return Err(io::Error::other("is damaged or from a newer version; configure a new refresh token"));
+        return Err(io::ErrorKind::InvalidData.into());
     };
     let modified_at = fs::metadata(file)?.mtime().try_into().unwrap_or_default();
     record.fill_in_missing_fields(id, modified_at);
@@ -183,7 +187,7 @@ mod tests {
         assert!(directory.record(&id).await.unwrap().is_none());
 
         fs::write(directory.file(&id), "{").unwrap();
-        assert!(directory.record(&id).await.is_err_and(|problem| problem.contains("is damaged")));
+        assert!(matches!(directory.record(&id).await, Err(VaultError::DamagedFile(_))));
         assert!(directory.records().await.is_ok());
     }
 

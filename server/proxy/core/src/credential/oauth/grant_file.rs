@@ -7,8 +7,10 @@ use std::path::Path;
 
 use super::{
     directory::{Content, Directory, LockedFile},
-    record::{GrantId, Record},
+    error::VaultError,
+    record::GrantId,
     table::GrantTable,
+    vault::parse_locked_row,
 };
 
 /// A grant that is still in a state directory.
@@ -22,7 +24,7 @@ pub struct GrantFile {
 
 impl GrantFile {
     /// The grants in a state directory. A damaged file is an error, because its grant would stay behind.
-    pub async fn read_all(state_dir: &Path) -> Result<Vec<GrantFile>, String> {
+    pub async fn read_all(state_dir: &Path) -> Result<Vec<GrantFile>, VaultError> {
         let mut grants = Vec::new();
         for id in Directory(state_dir.to_owned()).ids().await? {
             let directory = Directory(state_dir.to_owned());
@@ -35,29 +37,23 @@ impl GrantFile {
 
     /// Stores the grant, unless the store has a newer version. Afterwards, its file only says where it has
     /// moved.
-    pub async fn move_to(&self, table: &dyn GrantTable) -> Result<(), String> {
-        let row_or_lock_holder = table.try_lock(self.id.to_string()).await?;
-        let (row, stored_json) = row_or_lock_holder?;
+    pub async fn move_to(&self, table: &dyn GrantTable) -> Result<(), VaultError> {
+        let (row, stored_json) = table.try_lock(self.id.to_string()).await?;
         let (file, Content::Record(record)) = lock(&self.directory, &self.id).await? else {
             // A proxy has moved the grant in the meantime.
             return Ok(());
         };
-        let is_missing_from_store = stored_json.is_empty();
-        if is_missing_from_store || version_of(&stored_json)? < record.version {
-            let json = serde_json::to_vec(&record).map_err(|error| error.to_string())?;
+        if parse_locked_row(&stored_json)?.is_none_or(|stored| stored.version < record.version) {
+            let json = serde_json::to_vec(&record).expect("a record is valid JSON");
             row.save(record.version, json.into()).await?;
         }
         file.mark_moved(table.id()).await
     }
 }
 
-async fn lock(directory: &Directory, id: &GrantId) -> Result<(LockedFile, Content), String> {
+async fn lock(directory: &Directory, id: &GrantId) -> Result<(LockedFile, Content), VaultError> {
     let locked = directory.try_lock(id).await?;
-    locked.ok_or_else(|| format!("a running proxy keeps {} locked", directory.file(id).display()))
-}
-
-fn version_of(stored: &[u8]) -> Result<u64, &'static str> {
-    let record: Record =
-        serde_json::from_slice(stored).map_err(|_| "its record in the store is from a newer version")?;
-    Ok(record.version)
+    locked.ok_or_else(|| {
+        VaultError::Busy(format!("a running proxy keeps {} locked", directory.file(id).display()))
+    })
 }

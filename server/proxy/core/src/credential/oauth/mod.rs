@@ -19,6 +19,7 @@ mod assertion;
 mod claims;
 mod directory;
 mod endpoint;
+mod error;
 mod grant;
 mod grant_file;
 mod last_seen;
@@ -43,6 +44,7 @@ use tollgate_client::Client;
 
 pub use self::{
     assertion::read_key,
+    error::VaultError,
     grant::Grant,
     grant_file::GrantFile,
     record::{GrantId, Owner, Record},
@@ -137,17 +139,20 @@ impl Grants {
     }
 
     /// Checks that refresh tokens can be stored.
-    pub fn prepare(&self) -> Result<(), String> {
+    pub fn prepare(&self) -> Result<(), VaultError> {
         self.context.vault.prepare()
     }
 
     /// The records of all grants. If the store is shared, first moves the records that `is_own` selects from
     /// their files into it.
-    pub async fn repair_and_read_all(&self, is_own: impl Fn(&Record) -> bool) -> Result<Vec<Record>, String> {
+    pub async fn repair_and_read_all(
+        &self,
+        is_own: impl Fn(&Record) -> bool,
+    ) -> Result<Vec<Record>, VaultError> {
         self.context.vault.repair_and_read_all(is_own).await
     }
 
-    pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, String> {
+    pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, VaultError> {
         self.context.vault.record(id).await
     }
 
@@ -179,7 +184,7 @@ impl Grants {
     /// Makes sure that a grant has a stored record with this owner, and that the cluster knows the record's
     /// version. `first_refresh_token` is the token that the operator has configured, which identifies the
     /// grant.
-    pub async fn register(&self, first_refresh_token: &str, owner: &Owner) -> Result<(), String> {
+    pub async fn register(&self, first_refresh_token: &str, owner: &Owner) -> Result<(), VaultError> {
         let RefreshContext { vault, claims, tenants, .. } = &*self.context;
         let max_wait = Duration::ZERO;
         let mut locked = vault.lock(&GrantId::of(first_refresh_token), max_wait).await?;
@@ -196,7 +201,7 @@ impl Grants {
     }
 
     /// Erases a grant, unless it has got another owner. Waits for a refresh in flight.
-    pub async fn erase(&self, record: &Record) -> Result<(), String> {
+    pub async fn erase(&self, record: &Record) -> Result<(), VaultError> {
         let longest_refresh = claims::CLAIM_DURATION;
         let locked = self.context.vault.lock(&record.id, longest_refresh).await?;
         if locked.record.as_ref().is_some_and(|stored| stored.owner == record.owner) {

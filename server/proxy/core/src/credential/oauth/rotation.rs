@@ -16,6 +16,7 @@ use tollgate_runtime::clock;
 use super::{
     claims::{self, Claim},
     endpoint::TIMEOUT,
+    error::VaultError,
     grant::{Grant, PAUSE_MIN, RefreshOutcome},
     record::{GrantId, Record},
     table::Trigger,
@@ -55,13 +56,12 @@ impl Grant {
     ) -> Result<RefreshOutcome, RefreshError> {
         let context = &*self.context;
         let endpoint = &self.endpoint;
-        let temporary_error = |problem: String| endpoint.temporary_error(&problem);
         let deadline = Instant::now() + claims::CLAIM_DURATION + TIMEOUT;
         let id = GrantId::of(first_refresh_token);
         loop {
             // `None` if the store is down and the refresh can do without it. The lock is held while the
             // vendor is asked.
-            let mut locked = self.lock_unless_store_is_bypassed(&id).await.map_err(temporary_error)?;
+            let mut locked = self.lock_unless_store_is_bypassed(&id).await?;
             if context.tenants.has_removed(&self.owner) {
                 return Err(endpoint.lasting_error("the tenant was removed"));
             }
@@ -89,7 +89,7 @@ impl Grant {
                 LockedRefresh::Done(token) => return Ok(RefreshOutcome::Token(token)),
                 // Wait without the lock, and then start over.
                 LockedRefresh::InUseBy(proxy) => {
-                    self.wait_for_other_proxy(&proxy, deadline).await.map_err(temporary_error)?;
+                    self.wait_for_other_proxy(&proxy, deadline).await?;
                 }
             }
         }
@@ -109,13 +109,12 @@ impl Grant {
         record: Record,
     ) -> Result<LockedRefresh, RefreshError> {
         let endpoint = &self.endpoint;
-        let temporary_error = |problem: String| endpoint.temporary_error(&problem);
 
         // Save the unchanged record as a test, to detect a full or read-only disk before the refresh token is
         // used up.
-        locked.save(&record).await.map_err(temporary_error)?;
+        locked.save(&record).await.map_err(|error| self.vault_error(&error))?;
 
-        let claim = self.claim_refresh_token(&record).await.map_err(temporary_error)?;
+        let claim = self.claim_refresh_token(&record).await?;
         let began = clock::unix_seconds();
         let issued = match claim {
             Claim::Granted => endpoint.request(Some(&record.refresh_token)).await,
@@ -130,22 +129,26 @@ impl Grant {
     }
 
     /// Pauses while `proxy` uses the refresh token. Fails at the deadline, and during shutdown.
-    async fn wait_for_other_proxy(&self, proxy: &str, deadline: Instant) -> Result<(), String> {
+    async fn wait_for_other_proxy(&self, proxy: &str, deadline: Instant) -> Result<(), RefreshError> {
         let is_shutting_down = self.context.refreshes.is_closed();
         if Instant::now() >= deadline || is_shutting_down {
-            return Err(format!("the proxy {proxy} is using the same refresh token"));
+            return Err(self
+                .endpoint
+                .temporary_error(&format!("the proxy {proxy} is using the same refresh token")));
         }
         sleep(CLAIM_POLL).await;
         Ok(())
     }
 
     /// Asks the cluster whether another proxy is using the refresh token, or has replaced it.
-    async fn claim_refresh_token(&self, record: &Record) -> Result<Claim, String> {
+    async fn claim_refresh_token(&self, record: &Record) -> Result<Claim, RefreshError> {
         if self.endpoint.config.is_reusable {
             return Ok(Claim::Granted);
         }
         let claim = self.context.claims.claim(record).await;
-        claim.map_err(|error| format!("the cluster must allow each refresh: {error}"))
+        claim.map_err(|error| {
+            self.endpoint.temporary_error(&format!("the cluster must allow each refresh: {error}"))
+        })
     }
 
     /// The record's access token, if it is valid, was requested with this grant's settings, and is not the
@@ -159,14 +162,22 @@ impl Grant {
     }
 
     /// Locks the grant. `None` if the refresh goes ahead without the store.
-    async fn lock_unless_store_is_bypassed(&self, id: &GrantId) -> Result<Option<LockedGrant<'_>>, String> {
+    async fn lock_unless_store_is_bypassed(
+        &self,
+        id: &GrantId,
+    ) -> Result<Option<LockedGrant<'_>>, RefreshError> {
         if self.bypasses_store() {
             return Ok(None);
         }
         match self.context.vault.lock(id, LOCK_TIMEOUT).await {
             Err(_) if self.bypasses_store() => Ok(None),
-            locked => locked.map(Some),
+            locked => locked.map(Some).map_err(|error| self.vault_error(&error)),
         }
+    }
+
+    /// A failure of the vault counts as temporary, because an operator can repair it.
+    fn vault_error(&self, error: &VaultError) -> RefreshError {
+        self.endpoint.temporary_error(&error.to_string())
     }
 
     /// A reusable refresh token need not wait for a store that is down, because a second use does no harm.
@@ -215,12 +226,12 @@ impl Grant {
     ) {
         let mut is_in_fallback_file = false;
         let mut tries_at_shutdown = 0;
-        while let Err(problem) = locked.save(record).await {
+        while let Err(error) = locked.save(record).await {
             if !has_new_refresh_token {
                 return;
             }
             // Show the failure to the calls that wait for this refresh.
-            self.record_failure(self.endpoint.temporary_error(&problem));
+            self.record_failure(self.vault_error(&error));
             if !is_in_fallback_file {
                 is_in_fallback_file = self.context.vault.save_to_fallback_file(record).await;
             }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::error::VaultError;
+
 /// The cause of a refresh.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Trigger {
@@ -12,7 +14,7 @@ pub enum Trigger {
     Upkeep,
 }
 
-/// The proxy's store, as far as grants need it. Errors are messages for the operator.
+/// The proxy's store, as far as grants need it.
 ///
 /// Only a shared store keeps the records. With an unshared store, the proxy keeps them in files, and asks the
 /// store only for its [`suspension_reason`](Self::suspension_reason).
@@ -32,17 +34,17 @@ pub trait GrantTable: Send + Sync {
 
     /// Reads the serialized records of all grants. If `only` is set, reads just the record of the grant with
     /// that id.
-    fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>>;
+    fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, VaultError>>;
 
     /// Whether a tenant has been connected or removed after the change with this version.
-    fn has_tenant_change_after(&self, version: u64) -> BoxFuture<'_, Result<bool, String>>;
+    fn has_tenant_change_after(&self, version: u64) -> BoxFuture<'_, Result<bool, VaultError>>;
 
-    /// Locks a grant, and returns its record, which is empty at first. The inner error says who has the lock.
-    fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>>;
+    /// Locks a grant, and returns its record, which is empty at first.
+    fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, VaultError>>;
 }
 
-/// A locked row with its record, or else a sentence about the lock's holder.
-pub type RowLock = Result<(Box<dyn LockedRow>, Bytes), String>;
+/// A locked row with its record.
+pub type RowLock = (Box<dyn LockedRow>, Bytes);
 
 /// The exclusive right to use and replace a grant's record in the store. It ends when this is dropped.
 pub trait LockedRow: Send + Sync {
@@ -51,5 +53,5 @@ pub trait LockedRow: Send + Sync {
     /// `version` rises whenever the vendor replaces the refresh token, so that a late write cannot bring back
     /// an old token. A version above the stored version is saved even if the lock was lost. An equal version
     /// needs the lock, and a lower version is ignored.
-    fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), String>>;
+    fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), VaultError>>;
 }
