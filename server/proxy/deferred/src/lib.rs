@@ -20,7 +20,8 @@
 //!    [`merge`] sends them as one request.
 //! 4. [`retry_policy`] decides whether the call finishes or is retried, by the rules in [`consequence`], and
 //!    tells the queue with a [`progress`] message. To tell a bad call from an outage, it compares the queue's
-//!    calls: see [`history`], [`throttled_calls`] and [`overtaking`]. [`direct_writes`] can forbid a repeat.
+//!    calls: see [`history`], [`outage`], [`throttled_calls`] and [`overtaking`]. [`direct_writes`] can
+//!    forbid a repeat.
 //! 5. [`callback`] delivers the result, and [`api`] serves results and operators under `/_calls`.
 //!
 //! [`backlog`] sums up the queues and their [`pauses`]. [`forecast`] estimates when a call will be sent, from
@@ -53,6 +54,7 @@ mod journal;
 mod limit_sizes;
 mod merge;
 mod new_call;
+mod outage;
 mod overtaking;
 mod pauses;
 mod progress;

@@ -174,6 +174,7 @@ impl Replayer {
     ) -> Result<SentRequest<'_>, Refusal> {
         let arrived = Instant::now();
         let (mut call, log_entry) = Box::pin(self.admit(stored)).await?;
+        self.history.lock().host = Some(call.instance.origin.authority().clone());
         self.recall_earlier_attempts(&mut call, &journal.attempt);
         if journal.rest_of_batch.is_empty() && call.is_field_update() {
             let path = self.deferred.direct_writes.path(&call.instance.name, call.head.target.path());

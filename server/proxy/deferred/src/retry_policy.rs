@@ -29,6 +29,7 @@ use crate::{
     held_calls::recheck_delay,
     history::{FailedAttempt, FailureScope, PAUSE_MAX, PAUSE_MIN, QueueHistory, UntriedCalls},
     journal::Journal,
+    outage::is_outage,
     progress::Progress,
 };
 
@@ -287,10 +288,10 @@ impl RetryPolicy<'_> {
     ) -> FailureScope {
         let host = classified.call.instance.origin.authority();
         if classified.is_timeout() {
-            self.history.lock().record_timeout(host, Instant::now());
+            self.history.lock().record_timeout(Instant::now());
         }
         let is_lone_timeout = classified.is_timed_out_update()
-            && !sent_at.is_some_and(|sent_at| self.do_other_queues_time_out(host, sent_at));
+            && !sent_at.is_some_and(|sent_at| self.is_in_outage(host, sent_at));
         let mut attempt = FailedAttempt {
             id: self.call.id,
             cause: classified.judgement.verdict.cause,
@@ -323,12 +324,14 @@ impl RetryPolicy<'_> {
         self.history.lock().record_failure(attempt, Instant::now())
     }
 
-    /// Whether other queues time out at this host too, which shows an outage.
-    fn do_other_queues_time_out(&self, host: &Authority, sent_at: Instant) -> bool {
+    /// Whether the other queues at this host show an outage for a call that was sent at `sent_at`.
+    fn is_in_outage(&self, host: &Authority, sent_at: Instant) -> bool {
         let histories = self.histories.lock();
-        histories
-            .iter()
-            .any(|(queue, history)| *queue != self.queue && history.lock().times_out_at(host, sent_at))
+        let others =
+            histories.iter().filter(|(queue, _)| **queue != self.queue).map(|(_, history)| history.lock());
+        is_outage(
+            others.filter(|other| other.host.as_ref() == Some(host)).map(|other| other.evidence(sent_at)),
+        )
     }
 
     /// Enough of the queue's other unfinished calls to get past all that have failed.

@@ -1,0 +1,49 @@
+//! Decides from the other queues at a host whether a timeout is part of an outage.
+//!
+//! A quiet tenant's queue may have only one update. On its own, it cannot tell a slow record from a vendor
+//! that is down.
+
+use tokio::time::Instant;
+
+/// What one queue has seen of its vendor.
+#[derive(Clone, Copy)]
+pub struct Evidence {
+    /// When its calls began to fail, if they still time out.
+    pub timing_out_since: Option<Instant>,
+    /// When its last successful call was sent.
+    pub last_success: Option<Instant>,
+}
+
+/// Two other queues that time out show an outage, which may concern only some accounts. One such queue may just
+/// have a slow call too, so it counts only until the host serves a call.
+pub fn is_outage(other_queues: impl Iterator<Item = Evidence>) -> bool {
+    let mut timing_out_since = None;
+    let mut last_success = None;
+    for queue in other_queues {
+        if timing_out_since.is_some() && queue.timing_out_since.is_some() {
+            return true;
+        }
+        timing_out_since = timing_out_since.or(queue.timing_out_since);
+        last_success = last_success.max(queue.last_success);
+    }
+    timing_out_since.is_some_and(|since| last_success.is_none_or(|success| success < since))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn one_other_slow_queue_is_no_outage_while_the_host_serves_calls() {
+        let [before, now, after] =
+            [0, 1, 2].map(|seconds| Some(Instant::now() + Duration::from_secs(seconds)));
+        let slow = Evidence { timing_out_since: now, last_success: None };
+        let served = |last_success| Evidence { timing_out_since: None, last_success };
+        assert!(!is_outage([served(before)].into_iter()));
+        assert!(is_outage([slow, served(before)].into_iter()));
+        assert!(!is_outage([slow, served(after)].into_iter()));
+        assert!(is_outage([slow, served(after), slow].into_iter()));
+    }
+}
