@@ -115,10 +115,11 @@ def test_an_import_asks_before_it_repeats_lost_calls(with_sqlite, has_erased_cal
     calls.restart()
     calls.command("resume")
 
-    # Sending the failed row again answers nothing about the lost rows.
+    # Neither a repeated row nor one with a new key answers the question about the lost rows.
     importer.run(1, "--key=email", "--skip-doubtful")
+    calls.ends(calls.defer(tollgate_consumer="import/contacts", tollgate_idempotency_key="corrected"))
     assert f"were lost, so {lost} rows" in importer.run(6, "--key=email")
-    assert len(calls.vendor.calls) == len(emails) + 1
+    assert len(calls.vendor.calls) == len(emails) + 2
     importer.run(0, "--key=email", "--yes")
     importer.write("email", *emails, "new@example.com")
     assert "1 row sent now" in importer.run(0, "--key=email")

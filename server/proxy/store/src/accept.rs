@@ -135,8 +135,9 @@ struct PendingInserts {
     replaced: BTreeMap<CallId, CallId>,
     /// The keys that new calls take from earlier calls, which stay in the store.
     taken_keys: Vec<i64>,
-    /// The imports that store a call under an unknown key, by the family of that call's queue.
-    imports_with_new_keys: BTreeMap<i64, QueueLabels>,
+    /// The imports that store calls under new keys, and the number of those calls, by the family of their
+    /// queues.
+    imports_with_new_keys: BTreeMap<i64, (QueueLabels, i64)>,
     /// The queue of each chain's first call.
     first_queue_by_chain: BTreeMap<i64, QueueId>,
     /// How many calls each queue has accepted.
@@ -316,7 +317,9 @@ impl PendingInserts {
         self.replaced.extend(failed_call_to_erase.map(|failed| (failed, next_id)));
         self.taken_keys.extend(taken_key);
         if has_new_key && call.labels.is_import() {
-            self.imports_with_new_keys.entry(call.family).or_insert_with(|| call.labels.clone());
+            let (_, keys) =
+                self.imports_with_new_keys.entry(call.family).or_insert_with(|| (call.labels.clone(), 0));
+            *keys += 1;
         }
         None
     }
@@ -380,8 +383,8 @@ impl PendingInserts {
         for key in self.taken_keys {
             reruns::free_key(database, key)?;
         }
-        for labels in self.imports_with_new_keys.values() {
-            imports::reset_expired_key_count(database, labels)?;
+        for (labels, keys) in self.imports_with_new_keys.values() {
+            imports::count_new_keys(database, labels, *keys)?;
         }
         database.insert(
             "INSERT INTO tollgate_calls (seq, nonce, line, place, chain, idempotency_key, request_hash, is_repeatable, accepted_at,
@@ -416,6 +419,7 @@ fn create_queue(change: &mut Change<'_>, queue: QueueId, call: &SealedCall) -> R
     let QueueLabels { team, upstream, resource, consumer, priority } = &call.labels;
     // A pause that an operator has ordered also applies to new queues. An empty `hold` lets the queue run.
     let hold = if pauses::is_paused(change, &call.labels, call.family)? { "PAUSED" } else { "" };
+    imports::reset_expired_key_count(change, &call.labels)?;
     change.database.execute(
         "INSERT INTO tollgate_lines (id, family, team, upstream, resource, consumer, priority, demand, due_at, hold)
                     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",

@@ -36,8 +36,8 @@ pub struct Import {
     pub labels: QueueLabels,
     /// The calls that the vendor may have performed, and whose keys are kept.
     pub kept: u64,
-    /// The calls whose keys have expired too, or were lost in a salvage. The count returns to 0 when the
-    /// import stores a call under an unknown key.
+    /// The calls whose keys have expired too, or were lost in a salvage. The count falls when the import runs
+    /// again.
     pub forgotten: u64,
     /// A time by which all erased calls had finished.
     pub active_at: Millis,
@@ -92,12 +92,23 @@ impl Store {
     }
 }
 
-/// Called when an import stores a call under an unknown key. Its user has then decided about the rows whose
-/// keys are gone, so the next run need not ask again.
-pub(crate) fn reset_expired_key_count(database: &mut dyn Database, labels: &QueueLabels) -> Result<()> {
+/// Called when a queue is created. If the queue belongs to an import, that import is running again, so this
+/// resets its count of expired keys.
+pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &QueueLabels) -> Result<()> {
+    if !labels.is_import() {
+        return Ok(());
+    }
+    let id = id(change.shared, labels);
+    change.database.execute("UPDATE tollgate_imports SET forgotten = 0 WHERE id = $1", values![id])
+}
+
+/// Each call under a new key may stand for a call that a salvage has lost. So the import's count of such
+/// calls reaches 0 once their rows are sent again, but not after one corrected row.
+pub(crate) fn count_new_keys(database: &mut dyn Database, labels: &QueueLabels, keys: i64) -> Result<()> {
     database.execute(
-        "UPDATE tollgate_imports SET forgotten = 0 WHERE forgotten > 0 AND team = $1 AND resource = $2 AND consumer = $3",
-        values![&labels.team, &labels.resource, &labels.consumer],
+        "UPDATE tollgate_imports SET forgotten = CASE WHEN forgotten > $4 THEN forgotten - $4 ELSE 0 END
+            WHERE forgotten > 0 AND team = $1 AND resource = $2 AND consumer = $3",
+        values![&labels.team, &labels.resource, &labels.consumer, keys],
     )
 }
 
