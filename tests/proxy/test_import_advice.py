@@ -40,6 +40,10 @@ def test_an_import_at_a_closed_schedule_names_the_wait_and_the_rows_that_it_hold
     assert eventually(lambda: (calls.backlog("import/contacts")["ends_in_seconds"] or 0) > 5 * HOUR)
     assert "only the rows that the proxy has received" in calls.run("status").stdout
 
+    # The waiting rows stay the trial of a second run.
+    process.kill()
+    assert any("not yet received the other 10 rows" in line for line in importer.spawn().stderr)
+
 
 def test_a_dry_run_names_a_pause_and_a_schedule_that_closes_first(rig, importer):
     importer.start(definition=PATIENT + schedule(-2, 3) + window("hourly", 2, "1h"))
@@ -70,6 +74,13 @@ def test_lookups_without_a_result_are_marked_and_can_be_repeated_past_the_cache(
     assert len(vendor.calls) == 5
 
 
+def test_creates_without_a_field_get_no_command_that_would_repeat_them(importer):
+    importer.start().write("email", "a@x")
+    output = importer.run(0, "--field=url")
+    assert "No --field came back for 1 row" in output
+    assert "--repeat" not in output
+
+
 def test_a_dry_run_warns_of_repeated_lookups_unless_they_are_cached(importer):
     importer.start(definition=PATIENT + ROOMY, config=CACHED)
     importer.write("name,company", *(f"person{n},company{n % 2}" for n in range(12)))
@@ -82,10 +93,12 @@ def test_a_dry_run_warns_of_repeated_lookups_unless_they_are_cached(importer):
 def test_the_advice_cancels_only_the_dead_letters_of_corrected_rows(importer, file):
     calls = importer.start(definition=PATIENT + ROOMY).calls
     calls.vendor.script = lambda call: call.answer(b"{}", 400 if b"wrong" in call.body else 200)
-    importer.write("email", "a@x", "b@wrong", "c@wrong")
+    importer.write("email", "ada@example.com", "bob@example.wrong", "cyd@example.wrong", "dan@example.wrong")
     assert "calls cancel" not in importer.run(1)
     edited = importer.directory / file
-    edited.write_text(edited.read_text().replace("b@wrong", "b@x").replace("c@wrong", "c@still.wrong"))
+    text = edited.read_text().replace("bob@example.wrong", "bob@example.com").replace("cyd@", "cyd@still.")
+    # Only a file of results says which call an entirely new row replaces.
+    edited.write_text(text if "results" in file else text.replace("dan@example.wrong", "eve@other.org"))
     corrected = importer.column("tollgate_call")[1]
     assert re.findall(r"calls cancel (.*)", importer.run(1, file=file)) == [corrected]
     calls.command("cancel", corrected)

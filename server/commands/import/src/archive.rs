@@ -27,7 +27,7 @@ pub struct Archive {
     request_digests: HashSet<Digest>,
     /// The requests that are listed as `changed` versions of a known call.
     changed_requests: HashSet<Digest>,
-    unperformed_rows: Vec<UnperformedRow>,
+    failed_rows: Vec<FailedRow>,
     cell_file: File,
     /// The number of bytes written to `cell_file`.
     cell_file_length: u64,
@@ -40,18 +40,41 @@ pub struct ArchivedRow {
     /// Identifies the [record](Request::record_hash) at the vendor, such as a contact, that the row writes
     /// to.
     pub record: Option<Digest>,
+    /// The row's number in the newest file that lists it.
+    pub number: u64,
     /// The byte range of the row's added cells in the temporary file.
     cells: Range<u64>,
 }
 
-/// A row whose call had failed or not finished when its results were written.
-pub struct UnperformedRow {
+/// A row that earlier results list as `failed`.
+pub struct FailedRow {
     /// The id of the row's call.
     pub call: String,
     /// The row's number in its file.
     pub number: u64,
     /// The request that the current run would make of the row.
     pub request: Option<Digest>,
+    text: String,
+}
+
+impl FailedRow {
+    /// Whether `row` looks like a correction of this row: one stretch differs, and is at most a third of the
+    /// text.
+    pub fn resembles(&self, sheet: &Sheet, row: &Row) -> bool {
+        let text = text_of(sheet, row);
+        let (old, new) = (self.text.as_bytes(), text.as_bytes());
+        let prefix = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+        let suffix =
+            old[prefix..].iter().rev().zip(new[prefix..].iter().rev()).take_while(|(a, b)| a == b).count();
+        3 * (prefix + suffix) >= 2 * old.len().max(new.len())
+    }
+}
+
+/// The user's own cells of a row.
+fn text_of(sheet: &Sheet, row: &Row) -> String {
+    let cells =
+        row.cells.iter().filter(|(column, cell)| !sheet.is_result_column(*column) && !cell.is_empty());
+    cells.map(|(_, cell)| cell.json().replace('"', "")).collect::<Vec<_>>().join(",")
 }
 
 impl Archive {
@@ -64,7 +87,7 @@ impl Archive {
             by_key: HashMap::new(),
             request_digests: HashSet::new(),
             changed_requests: HashSet::new(),
-            unperformed_rows: Vec::new(),
+            failed_rows: Vec::new(),
             cell_file,
             cell_file_length: 0,
         })
@@ -98,9 +121,15 @@ impl Archive {
             let may_be_performed =
                 matches!(listed_result.state, ListedState::Succeeded | ListedState::Unknown);
             if !may_be_performed {
-                if let (ListedState::NotPerformed, Some(call)) = (listed_result.state, listed_result.call) {
+                let has_failed = ResultCells::of(sheet, &row).get("state").as_deref() == Some("\"failed\"");
+                if has_failed && let Some(call) = listed_result.call {
                     let request = request.as_ref().map(Request::digest);
-                    self.unperformed_rows.push(UnperformedRow { call, number: row.number, request });
+                    self.failed_rows.push(FailedRow {
+                        call,
+                        number: row.number,
+                        request,
+                        text: text_of(sheet, &row),
+                    });
                 }
                 continue;
             }
@@ -142,7 +171,12 @@ impl Archive {
             self.by_call.insert(call.clone(), index);
         }
         let cells = self.store_cells(sheet, row)?;
-        self.rows.push(ArchivedRow { listed_result, record: request.and_then(Request::record_hash), cells });
+        self.rows.push(ArchivedRow {
+            listed_result,
+            number: row.number,
+            record: request.and_then(Request::record_hash),
+            cells,
+        });
         Ok(index)
     }
 
@@ -167,9 +201,9 @@ impl Archive {
         &self.rows
     }
 
-    /// The rows that the files list with a call that the vendor had not performed. They are not in `rows`.
-    pub fn unperformed_rows(&self) -> &[UnperformedRow] {
-        &self.unperformed_rows
+    /// The rows that the files list as `failed`. They are not in `rows`.
+    pub fn failed_rows(&self) -> &[FailedRow] {
+        &self.failed_rows
     }
 
     /// The row that has this call.

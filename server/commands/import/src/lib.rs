@@ -42,7 +42,7 @@ mod url;
 
 use self::error::temp_file_error;
 pub use self::{
-    archive::{Archive, ArchivedRow, UnperformedRow},
+    archive::{Archive, ArchivedRow, FailedRow},
     encoding::Encoding,
     error::ReadError,
     header::ParseHints,

@@ -85,7 +85,7 @@ pub fn backlogs(Backlogs { backlogs, only_team }: &Backlogs) -> String {
     if backlogs.is_empty() {
         return match only_team {
             Some(team) => format!(
-                "this token sees only the calls of its team `{team}`, which has none; \
+                "this token sees only the calls of its team `{team}`, and none matches; \
                  a token with `administration` sees those of all teams"
             ),
             None => "no deferred calls are stored".to_owned(),

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use tollgate_import::ListedState;
+use tollgate_import::{FailedRow, ListedState};
 use tollgate_proxy_api::calls::CallState;
 use tollgate_store::CallId;
 
 use super::{
     decision::Action,
-    plan::Plan,
+    plan::{Entry, Plan, ResultSource},
     rows::{Rows, parse_call_id},
 };
 use crate::{Failure, calls::watch::Screen};
@@ -46,23 +46,27 @@ pub async fn advice(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Result
     Ok(Some(text))
 }
 
-/// Pairs each call that earlier results list as not performed with the present call of its row.
+/// Pairs each call that earlier results list as failed with the present call of its row.
 fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, CallId)>, Failure> {
     let mut calls_by_request = HashMap::<_, Vec<CallId>>::new();
-    let mut calls_by_number = HashMap::<_, Vec<CallId>>::new();
-    for row in rows.archive.unperformed_rows() {
+    let mut rows_by_number = HashMap::<_, Vec<&FailedRow>>::new();
+    for row in rows.archive.failed_rows() {
         calls_by_request.entry(row.request).or_default().extend(row.call.parse::<CallId>().ok());
-        calls_by_number.entry(row.number).or_default().extend(row.call.parse::<CallId>().ok());
+        rows_by_number.entry(row.number).or_default().push(row);
     }
     let mut pairs = BTreeSet::new();
-    if calls_by_number.is_empty() && !rows.listed_results.exist() {
+    if rows_by_number.is_empty() && !rows.listed_results.exist() {
         return Ok(pairs);
     }
 
-    // An edited row is known only by its number, and only if the rest of the list is the same.
-    let is_same_list =
-        !rows.listed_results.exist() && plan.missing_sent_rows == 0 && plan.count(Action::SentEarlier) > 0;
-    let mut edited_rows = Vec::new();
+    // An edited row is known only by its number and its resemblance, and only if the other rows have not
+    // moved.
+    let has_moved = |entry: &Entry| matches!(entry.earlier_result_source, Some(ResultSource::Archive(index)) if rows.archive.rows()[index].number != entry.number);
+    let is_same_list = !rows.listed_results.exist()
+        && plan.count(Action::SentEarlier) > 0
+        && plan.missing_sent_rows == 0
+        && !plan.entries.iter().any(has_moved);
+    let mut edited_pairs = Vec::new();
     let mut unedited_calls = BTreeSet::new();
     for keyed in rows.keyed()? {
         let keyed = keyed?;
@@ -73,15 +77,14 @@ fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, Call
             old_calls.extend(parse_call_id(&listed.call));
         }
         if old_calls.is_empty() && is_same_list && entry.action == Action::SentNow {
-            edited_rows.push((keyed.row.number, new));
+            let old_rows = rows_by_number.remove(&keyed.row.number).unwrap_or_default();
+            let similar = old_rows.iter().filter(|old| old.resembles(rows.sheet, &keyed.row));
+            edited_pairs.extend(similar.filter_map(|old| Some((old.call.parse().ok()?, new))));
         }
         unedited_calls.extend(old_calls.iter().copied());
         pairs.extend(old_calls.into_iter().map(|old| (old, new)));
     }
-    for (number, new) in edited_rows {
-        let old_calls = calls_by_number.remove(&number).unwrap_or_default();
-        pairs.extend(old_calls.into_iter().filter(|old| !unedited_calls.contains(old)).map(|old| (old, new)));
-    }
+    pairs.extend(edited_pairs.into_iter().filter(|(old, _)| !unedited_calls.contains(old)));
     pairs.retain(|(old, new)| old != new);
     Ok(pairs)
 }

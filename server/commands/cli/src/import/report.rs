@@ -91,6 +91,8 @@ pub async fn write(
             if wants_fields && !has_any_field && outcome.state == "succeeded" && outcome.status.is_some() {
                 outcome.message = no_result_message(&outcome.body);
                 summary.without_fields += 1;
+                summary.has_write_without_fields |=
+                    !matches!(entry.kind, CallKind::Lookup | CallKind::PaidLookup);
             }
         }
         summary.add(&Entry { number: row.number, ..*entry }, outcome.as_ref());

@@ -39,6 +39,8 @@ pub struct Summary {
     pub rows_by_field: Vec<(String, u64)>,
     /// The rows that have succeeded with none of those fields.
     pub without_fields: u64,
+    /// Whether one of those rows may be a write, which must not be repeated.
+    pub has_write_without_fields: bool,
     /// The number of rows in each of `STATES`.
     by_state: BTreeMap<String, u64>,
     sent_now: u64,
@@ -224,15 +226,20 @@ impl Summary {
     /// Says how to repeat the rows without a result. The fullest column tells them best from the other rows.
     fn advice_on_rows_without_fields(&self, results: &Path) -> Option<String> {
         let (field, _) = self.rows_by_field.iter().rev().max_by_key(|(_, rows)| *rows)?;
-        (self.without_fields > 0).then(|| {
+        if self.without_fields == 0 {
+            return None;
+        }
+        let advice = if self.has_write_without_fields {
+            "If the call only looks something up, give its route `read_only = true`, and run the command again to learn how to repeat them.".to_owned()
+        } else {
             format!(
-                "No --field came back for {}; tollgate_message has their responses. If they are lookups, you can repeat the \
-                 rows without tollgate_{field}: import {} in the same way, and add\n  \
+                "To repeat the rows without tollgate_{field}, import {} in the same way, and add:\n  \
                  --skip-filled tollgate_{field} --repeat NEW_TAG -H 'Cache-Control: no-cache'",
-                format_rows(self.without_fields),
                 results.display()
             )
-        })
+        };
+        let rows = format_rows(self.without_fields);
+        Some(format!("No --field came back for {rows}; see tollgate_message. {advice}"))
     }
 
     pub fn json(&self, consumer: &str, results: &Path) -> Value {

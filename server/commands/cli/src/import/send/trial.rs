@@ -1,7 +1,7 @@
 //! The trial: a few rows of an import are sent before the others, so that a wrong mapping costs little.
 //!
-//! A trial that has sent nothing has not passed. That happens if its rows are unsendable, as when their route
-//! costs more than a limit can grant. Such rows wait in the proxy, and stay the trial of the next run.
+//! A trial that has sent nothing has not passed. Its rows may be paused, or unsendable, as when their route
+//! costs more than a limit can grant. They wait in the proxy, and stay the trial of the next run.
 
 use std::{collections::HashSet, ops::ControlFlow};
 
@@ -42,7 +42,10 @@ impl Sender<'_> {
     ) -> Result<ControlFlow<SendOutcome>, Failure> {
         let earlier_rows = self.plan.count(Action::SentEarlier);
         let is_small = earlier_rows + self.plan.count(Action::Send) <= TRIAL_ROWS as u64;
-        if self.keeps_going || is_small || (earlier_rows > 0 && !self.has_unsent_trial().await?) {
+        // Two trials' rows can wait: the first rows, and the later rows that were tried in their place.
+        let is_untried =
+            earlier_rows <= 2 * TRIAL_ROWS as u64 && self.unfinished_calls().len() as u64 >= earlier_rows;
+        if self.keeps_going || is_small || !is_untried {
             return Ok(ControlFlow::Continue(()));
         }
 
@@ -76,16 +79,6 @@ impl Sender<'_> {
         }
     }
 
-    /// Whether all rows of earlier runs still wait, because they were unsendable.
-    async fn has_unsent_trial(&mut self) -> Result<bool, Failure> {
-        let calls = self.unfinished_calls();
-        if calls.len() as u64 != self.plan.count(Action::SentEarlier) {
-            return Ok(false);
-        }
-        let results = self.fetch_results(&calls[..calls.len().min(TRIAL_ROWS)]).await?;
-        Ok(results.iter().any(|result| result.unsendable))
-    }
-
     /// The first rows to send whose operation or cost differs from that of the submitted rows, which are all
     /// unsendable. No row passes an earlier row for its record.
     fn rows_that_may_be_sendable(&self) -> Result<Vec<KeyedRow>, Failure> {
@@ -117,7 +110,8 @@ impl Sender<'_> {
             return Some(failure);
         }
         let advice = if results.iter().all(|result| result.unsendable) {
-            "Correct the route or limit, and run the command again. The proxy sends the `waiting` rows once it can."
+            "Correct the route or limit, and run the command again. The proxy sends the `waiting` rows once it can. \
+             --keep-going hands over all rows anyway."
         } else if results.iter().any(|result| result.state == CallState::Unknown) {
             "The vendor may have performed the `unknown` rows, so check them there. Running the command again sends only the others."
         } else {

@@ -94,7 +94,7 @@ pub async fn plan_rows(rows: &Rows<'_>, row_count: usize) -> Result<Plan, Failur
     };
 
     // First decide each row by its own facts.
-    let mut imports = rows.imports(&[]).await?;
+    let imports = rows.imports(&[]).await?;
     let mut keyed_rows = rows.keyed()?;
     loop {
         let mut chunk = next_chunk(&mut keyed_rows, CHUNK_ROWS)?;
@@ -110,7 +110,8 @@ pub async fn plan_rows(rows: &Rows<'_>, row_count: usize) -> Result<Plan, Failur
     }
 
     // Then correct the decisions by facts about the whole file. Only the imports that concern this file
-    // matter for that.
+    // matter for that. Count their calls again, or a call that has just failed would look like a missing row.
+    let mut imports = rows.imports(&[]).await?;
     imports.retain(|import| {
         survey.plan.imports.contains(&import.consumer) && survey.plan.resources.contains(&import.resource)
     });

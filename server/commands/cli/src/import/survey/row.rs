@@ -60,11 +60,12 @@ impl Survey<'_> {
             // This is set below, once the earlier call is known.
             has_result: false,
         };
+        // An older proxy names no demand, so only equal paths are known to share it.
+        let demand = answer.demand.as_ref().unwrap_or(&keyed.request.path);
         let mut entry = Entry {
             number: keyed.row.number,
             kind,
-            demand: BuildHasherDefault::<DefaultHasher>::default()
-                .hash_one((&answer.resource, &answer.demand)),
+            demand: BuildHasherDefault::<DefaultHasher>::default().hash_one((&answer.resource, demand)),
             has_import_scoped_key,
             is_overwritten: answer.overwritten,
             is_cached: answer.cached,
