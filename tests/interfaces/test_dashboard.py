@@ -216,6 +216,19 @@ def test_an_import_has_a_row_whose_buttons_pause_resume_and_cancel_it(cluster, c
     report(stays=False)
 
 
+def test_a_reserve_that_other_programs_have_spent_is_not_shown_as_left(cluster, create, page):
+    share = resource_pb2.BudgetShare(limit="daily", reserve_percent=80)
+    name = create(daily(100), budgets=[resource_pb2.Budget(name="app", consumers=["app"], shares=[share])])
+    permits = cluster.leader().permits
+    page.open(f"http://{cluster.leader().client}/#/resource/{name.replace('/', '%2F')}")
+    for used in (100, 100):
+        permit = permits.AcquirePermit(permit_pb2.AcquirePermitRequest(resource=name, consumer="app"), timeout=30).granted
+        feedback = permit_pb2.VendorFeedback(vendor="salesforce", status=200, headers={"Sforce-Limit-Info": f"api-usage={used}/100"})
+        permits.ReleasePermit(permit_pb2.ReleasePermitRequest(permit_id=permit.permit_id, feedback=feedback), timeout=30)
+    until_text(page, ".counter", "next try in")
+    assert page.evaluate("document.querySelector('tr[data-key^=app][data-key*=daily]').lastChild.innerText") == "0"
+
+
 def test_calls_that_the_vendor_refused_are_listed(cluster, create, page):
     limit = daily(100)
     limit.operations.extend(["search", "get"])

@@ -1,6 +1,7 @@
 //! Formats the budgets and consumers of a resource as tables.
 
 use tollgate_client::v1::{BudgetFigures, BudgetUse, ConsumerFigures, GetResourceUsageResponse};
+use tollgate_presentation::why::usable_reserve;
 
 use super::super::{
     duration,
@@ -12,7 +13,7 @@ use super::super::{
 pub fn text(usage: &GetResourceUsageResponse) -> String {
     let mut text = String::new();
     if !usage.budgets.is_empty() {
-        text += &format!("\n\n{}", budgets_text(&usage.budgets));
+        text += &format!("\n\n{}", budgets_text(usage));
     }
     if !usage.consumers.is_empty() {
         text += &format!("\n\n{}", consumers_text(&usage.consumers));
@@ -23,20 +24,20 @@ pub fn text(usage: &GetResourceUsageResponse) -> String {
     text
 }
 
-fn budgets_text(budgets: &[BudgetFigures]) -> String {
+fn budgets_text(usage: &GetResourceUsageResponse) -> String {
     let mut rows = Vec::new();
-    for budget in budgets {
+    for budget in &usage.budgets {
         if budget.uses.is_empty() {
             rows.push([&budget.budget, &state(budget), "-", "", "-", "-", "-", "-"].map(str::to_owned));
         }
-        for usage in &budget.uses {
-            rows.push(budget_row(budget, usage));
+        for share in &budget.uses {
+            rows.push(budget_row(budget, share, usable_reserve(usage, share)));
         }
     }
     table(["BUDGET", "SCHEDULE", "LIMIT", "SCOPE", "USED", "CEILING", "RESERVED", "RESERVE LEFT"], &rows)
 }
 
-fn budget_row(budget: &BudgetFigures, usage: &BudgetUse) -> [String; 8] {
+fn budget_row(budget: &BudgetFigures, usage: &BudgetUse, reserve_left: u64) -> [String; 8] {
     [
         budget.budget.clone(),
         state(budget),
@@ -45,7 +46,7 @@ fn budget_row(budget: &BudgetFigures, usage: &BudgetUse) -> [String; 8] {
         thousands(usage.used),
         thousands(usage.ceiling),
         thousands(usage.reserve),
-        thousands(usage.reserve_left),
+        thousands(reserve_left),
     ]
 }
 

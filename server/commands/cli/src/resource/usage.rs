@@ -9,7 +9,10 @@ use tollgate_client::{
 };
 use tollgate_presentation::{
     json,
-    why::{call_times, instance_sentences, lowered_slots, shadow_sentences, stop_sentence},
+    why::{
+        call_times, guessed_wait, instance_sentences, lowered_slots, next_check, shadow_sentences,
+        stop_sentence,
+    },
 };
 
 use super::{
@@ -66,7 +69,7 @@ fn text(name: &str, usage: &GetResourceUsageResponse) -> String {
     }
     let limits = usage.resource.iter().flat_map(|resource| &resource.limits);
     let in_shadow: Vec<_> = limits.filter(|limit| limit.shadow).map(|limit| limit.name.as_str()).collect();
-    lines.extend(counter_lines(&usage.limits, &in_shadow));
+    lines.extend(counter_lines(usage));
     lines.extend(usage.stopped_consumers.iter().map(stop_sentence));
     lines.extend(slot_lines(usage));
     if !in_shadow.is_empty() {
@@ -110,9 +113,10 @@ fn counters_table(limits: &[LimitFigures]) -> String {
 
 /// Says when full counters have room, and describes the vendor's reports that restrict permits. The table
 /// alone would suggest that a limit has room, or that Tollgate's own clients had used it up.
-fn counter_lines(limits: &[LimitFigures], in_shadow: &[&str]) -> Vec<String> {
+fn counter_lines(usage: &GetResourceUsageResponse) -> Vec<String> {
     let mut lines = Vec::new();
-    for limit in limits {
+    let definitions = usage.resource.iter().flat_map(|resource| &resource.limits);
+    for (definition, limit) in definitions.zip(&usage.limits) {
         for counter in &limit.counters {
             let name = counter_name(&limit.limit, &counter.scope_value);
             if let Some(held_for) = counter.held_for.map(duration::from_wire)
@@ -120,8 +124,10 @@ fn counter_lines(limits: &[LimitFigures], in_shadow: &[&str]) -> Vec<String> {
             {
                 lines.push(format!("{name}: held by the vendor for {}", duration::human(held_for)));
             }
-            let is_enforced = !in_shadow.contains(&limit.limit.as_str());
-            if is_enforced && counter.room_in.is_some() && counter.room_in != counter.held_for {
+            let is_enforced = !definition.shadow;
+            if is_enforced && let Some(wait) = guessed_wait(definition, counter) {
+                lines.push(format!("{name}: used up. {}.", next_check(wait)));
+            } else if is_enforced && counter.room_in.is_some() && counter.room_in != counter.held_for {
                 lines.push(format!("{name}: used up, next permit in {}", duration::wire(counter.room_in)));
             }
             if let Some(pace) = &counter.pace {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     text::{argument, duration::human, thousands},
-    why::{QUOTA_ADVICE, next_permit},
+    why::{PROBE_INTERVAL, QUOTA_ADVICE, SOON, next_check, next_permit},
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -201,8 +201,15 @@ impl Quota {
         alert
     }
 
+    /// Whether `wait` only lasts until a call checks the use by other programs.
+    fn awaits_probe(&self, wait: Duration) -> bool {
+        let ends_with_window = self.resets_in.is_some_and(|resets_in| resets_in <= wait + SOON);
+        self.used_by_others > 0 && wait <= PROBE_INTERVAL && !ends_with_window
+    }
+
     fn figures(&self) -> String {
         let recovery = match (self.room_in, self.resets_in) {
+            (Some(time), _) if self.awaits_probe(time) => format!("{}.", next_check(time)),
             (Some(time), _) => format!("{}.", next_permit(time)),
             (None, Some(time)) => format!("It begins anew in {}.", human(time)),
             (None, None) => format!("Each call counts for {}.", human(self.period)),

@@ -4,11 +4,18 @@
 use std::collections::BTreeSet;
 
 use tollgate_proto::v1::{
-    Blocker, BudgetFigures, ConsumerFigures, CounterFigures, GetResourceUsageResponse, LimitFigures,
-    StoppedConsumer,
+    Blocker, BudgetFigures, BudgetUse, ConsumerFigures, CounterFigures, GetResourceUsageResponse,
+    LimitFigures, StoppedConsumer,
 };
 
-use super::{delays::name_of_consumer, limits::next_permit, obstacle::Obstacle, wording::list};
+use super::{
+    delays::name_of_consumer,
+    gauge::is_shadow,
+    guesses::{PROBE_INTERVAL, checks_again},
+    limits::next_permit,
+    obstacle::Obstacle,
+    wording::list,
+};
 use crate::text::{duration, thousands};
 
 pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
@@ -22,12 +29,20 @@ pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     obstacles.extend(usage.budgets.iter().flat_map(reached_ceilings));
     for limit in &usage.limits {
         for counter in &limit.counters {
-            if let Some(sentence) = all_reserved_sentence(usage, limit, counter) {
+            if let Some(sentence) = reserves_sentence(usage, limit, counter) {
                 obstacles.push(Obstacle::limited(sentence).with_limit(&limit.limit));
             }
         }
     }
     obstacles
+}
+
+/// The unused part of a reserve, but at most what its limit has left. Other programs can spend a reserve.
+pub fn usable_reserve(usage: &GetResourceUsageResponse, share: &BudgetUse) -> u64 {
+    let limits = usage.limits.iter().filter(|limit| limit.limit == share.limit);
+    let counter =
+        limits.flat_map(|limit| &limit.counters).find(|counter| counter.scope_value == share.scope_value);
+    counter.map_or(share.reserve_left, |counter| share.reserve_left.min(room_left(counter)))
 }
 
 /// Names a consumer that a budget has stopped, and explains that.
@@ -43,7 +58,13 @@ pub fn explain_stop(stopped: &StoppedConsumer) -> String {
     } else {
         (format!("the budget `{budget}` has reached its ceiling of `{limit}`"), "raise its `ceiling_percent`")
     };
-    let when = next_permit(room_in.map(duration::from_wire).unwrap_or_default());
+    let wait = room_in.map(duration::from_wire).unwrap_or_default();
+    let when = if budget.is_empty() && wait <= PROBE_INTERVAL {
+        let check = checks_again(wait);
+        format!("{check}, and the stop may last longer if programs outside Tollgate have used `{limit}`")
+    } else {
+        next_permit(wait)
+    };
     format!(
         "{} requests were denied, because {cause}. {when}. If that is too late, {advice}.",
         thousands(*denied)
@@ -118,34 +139,55 @@ fn reached_ceilings(budget: &BudgetFigures) -> impl Iterator<Item = Obstacle> {
     })
 }
 
-/// A limit that has room, but only for budgets that reserved it.
-fn all_reserved_sentence(
+/// A limit that has room only for budgets that reserved it, or that has too little room even for them.
+fn reserves_sentence(
     usage: &GetResourceUsageResponse,
     limit: &LimitFigures,
     counter: &CounterFigures,
 ) -> Option<String> {
-    let left = u64::try_from(counter.available).ok().filter(|left| *left > 0)?;
     let mut reserved = 0;
+    // Others may rightly have used the reserve of a closed budget.
+    let mut reserved_by_open = 0;
     let mut budgets = Vec::new();
+    let mut open_budgets = Vec::new();
     for budget in &usage.budgets {
         for share in &budget.uses {
             let is_same_counter = share.limit == limit.limit && share.scope_value == counter.scope_value;
             if is_same_counter && share.reserve_left > 0 {
                 reserved += share.reserve_left;
                 budgets.push(format!("`{}`", budget.budget));
+                if budget.open {
+                    reserved_by_open += share.reserve_left;
+                    open_budgets.push(format!("`{}`", budget.budget));
+                }
             }
         }
     }
-    if reserved < left {
-        return None;
+
+    let name = format!("`{}`{}", limit.limit, scope_suffix(&counter.scope_value));
+    let left = room_left(counter);
+    if reserved_by_open > left && !is_shadow(usage, &limit.limit) {
+        let owners = list(&open_budgets);
+        let amount = thousands(reserved_by_open);
+        return Some(match (left, open_budgets.len()) {
+            (0, _) => format!("Nothing is left of {name}, although {amount} are reserved for {owners}."),
+            (_, 1) => format!(
+                "The reserve of {owners} ({amount}) exceeds what is left of {name} ({}).",
+                thousands(left)
+            ),
+            _ => format!(
+                "The reserves of {owners} ({amount}) exceed what is left of {name} ({}), which goes to the budget that asks first.",
+                thousands(left)
+            ),
+        });
     }
-    Some(format!(
-        "What is left of `{}`{} ({}) is reserved for {}.",
-        limit.limit,
-        scope_suffix(&counter.scope_value),
-        thousands(left),
-        list(&budgets)
-    ))
+    (left > 0 && reserved >= left)
+        .then(|| format!("What is left of {name} ({}) is reserved for {}.", thousands(left), list(&budgets)))
+}
+
+/// How much the counter can grant now.
+fn room_left(counter: &CounterFigures) -> u64 {
+    if counter.held_for.is_some() { 0 } else { counter.available.max(0).cast_unsigned() }
 }
 
 fn scope_suffix(value: &str) -> String {

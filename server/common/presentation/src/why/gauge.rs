@@ -51,7 +51,7 @@ fn is_nearly_used_up(counter: &CounterFigures) -> bool {
 }
 
 /// Whether the named limit only counts calls, and is not enforced.
-fn is_shadow(usage: &GetResourceUsageResponse, name: &str) -> bool {
+pub(super) fn is_shadow(usage: &GetResourceUsageResponse, name: &str) -> bool {
     let Some(resource) = &usage.resource else { return false };
     resource.limits.iter().any(|limit| limit.shadow && limit.name == name)
 }

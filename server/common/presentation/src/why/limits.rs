@@ -8,6 +8,7 @@ use tollgate_proto::v1::{
 
 use super::{
     SOON, delays,
+    guesses::{guessed_wait, next_check},
     instances::list_names,
     obstacle::{Obstacle, State},
     slots,
@@ -19,7 +20,7 @@ use crate::text::{
 };
 
 /// A limit with at least this period is a quota.
-const QUOTA_PERIOD: Duration = Duration::from_secs(86_400);
+pub(super) const QUOTA_PERIOD: Duration = Duration::from_secs(86_400);
 
 pub const QUOTA_ADVICE: &str = "Stop the work that can wait, or raise the vendor's plan and the limit.";
 
@@ -126,12 +127,14 @@ fn obstacle_if_full(
     let counter = figures.counters.first()?;
     let blocked_for = blocked_by_vendor_for(counter);
     if !blocked_for.is_zero() {
-        let sentence = format!(
-            "{} for another {}, because the vendor said that `{}` is used up.",
-            nothing_granted_phrase(limit),
-            human(room_in(counter).unwrap_or(blocked_for)),
-            limit.name
-        );
+        let nothing_granted = nothing_granted_phrase(limit);
+        let cause = format!("because the vendor said that `{}` is used up", limit.name);
+        let sentence = if let Some(wait) = guessed_wait(limit, counter) {
+            format!("{nothing_granted}, {cause}. {}.", next_check(wait))
+        } else {
+            let wait = human(room_in(counter).unwrap_or(blocked_for));
+            format!("{nothing_granted} for another {wait}, {cause}.")
+        };
         return Some(obstacle(limit, blocked_for, sentence));
     }
     if counter.available > 0 {
@@ -163,9 +166,12 @@ fn used_up_obstacle(limit: &Limit, counter: &CounterFigures, calls_run: bool) ->
         }
     };
     let recovers_in = time_to_recover(limit, counter);
-    // Leaders before 0.9.0 do not state the time of the next permit.
-    let room_sentence =
-        room_in(counter).map_or_else(|| format!("It has room within {}", human(recovers_in)), next_permit);
+    let room_sentence = match (guessed_wait(limit, counter), room_in(counter)) {
+        (Some(wait), _) => next_check(wait),
+        (None, Some(wait)) => next_permit(wait),
+        // Leaders before 0.9.0 do not state the time of the next permit.
+        (None, None) => format!("It has room within {}", human(recovers_in)),
+    };
     // A leaky bucket is full after every call.
     let figures = match limit.kind {
         Some(Kind::LeakyBucket(_)) => "spaces the calls evenly".to_owned(),
@@ -214,15 +220,20 @@ fn scoped_obstacle_if_full(limit: &Limit, figures: &LimitFigures) -> Option<Obst
     let names: Vec<_> = full.iter().take(3).map(|counter| counter.scope_value.clone()).collect();
     let first_room_in = full.iter().map(|counter| time_until_refilled(counter)).min()?;
     let used_up = figures.used_up.max(full.len() as u64);
+    let wait = full.iter().filter_map(|counter| room_in(counter)).min().unwrap_or(first_room_in);
+    let when = if full.iter().any(|counter| guessed_wait(limit, counter) == Some(wait)) {
+        next_check(wait)
+    } else {
+        format!("The first of them has room within {}", human(wait))
+    };
     let sentence = format!(
-        "`{}` is used up for {} of {} {}{}: {}. The first of them has room within {}.",
+        "`{}` is used up for {} of {} {}{}: {}. {when}.",
         limit.name,
         thousands(used_up),
         thousands(figures.scope_values),
         scope_noun(limit),
         operations_suffix(limit),
-        list_names(&names, used_up),
-        human(full.iter().filter_map(|counter| room_in(counter)).min().unwrap_or(first_room_in))
+        list_names(&names, used_up)
     );
     // Keys are a fixed set, whereas a new consumer or subject would get a new counter.
     let all_keys_are_full = limit.scope() == Scope::Key && full.len() as u64 == figures.scope_values;
@@ -251,7 +262,7 @@ fn opening(limit: &Limit, is_normal: bool, calls_run: bool) -> String {
 }
 
 /// The length of a window, or the period of a bucket's rate.
-fn period(limit: &Limit) -> Duration {
+pub(super) fn period(limit: &Limit) -> Duration {
     let period = match &limit.kind {
         Some(Kind::FixedWindow(window)) => window.period,
         Some(Kind::SlidingWindow(window)) => window.period,

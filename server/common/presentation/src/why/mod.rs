@@ -10,6 +10,7 @@ mod budgets;
 mod delays;
 mod failures;
 mod gauge;
+mod guesses;
 mod instances;
 mod keys;
 mod late_permits;
@@ -32,12 +33,14 @@ use tollgate_proto::v1::{Alert, FullestLimit, GetResourceUsageResponse};
 
 pub(crate) use self::{
     budgets::explain_stop,
+    guesses::PROBE_INTERVAL,
     limits::{QUOTA_ADVICE, next_permit},
 };
 pub use self::{
-    budgets::stop_sentence,
+    budgets::{stop_sentence, usable_reserve},
     delays::call_times,
     gauge::{NEAR_PERCENT, percent},
+    guesses::{guessed_wait, next_check},
     instances::instance_sentences,
     limits::used_quotas,
     obstacle::State,
@@ -167,6 +170,9 @@ fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     obstacles.extend(delays::obstacles(usage));
     obstacles.extend(delays::jobs(usage));
     obstacles.extend(delays::backlog(usage));
+    if obstacles.iter().any(|obstacle| obstacle.state == State::Stopped) {
+        obstacles = obstacles.into_iter().map(Obstacle::during_stop).collect();
+    }
     // Equally bad obstacles keep this order, which goes from the whole resource to its parts.
     obstacles
         .sort_by_key(|obstacle| (obstacle.state, obstacle.state != State::Stopped && !obstacle.needs_action));

@@ -26,6 +26,8 @@ impl State {
 pub(super) struct Obstacle {
     pub state: State,
     pub sentence: String,
+    /// Replaces a sentence that speaks of grants, while another obstacle stops the resource.
+    pub sentence_during_stop: Option<String>,
     /// The limit that the sentence names.
     pub limit: Option<String>,
     /// Whether work merely uses all of a rate.
@@ -36,7 +38,14 @@ pub(super) struct Obstacle {
 
 impl Obstacle {
     pub(super) fn new(state: State, sentence: String) -> Obstacle {
-        Obstacle { state, sentence, limit: None, is_normal: false, needs_action: false }
+        Obstacle {
+            state,
+            sentence,
+            sentence_during_stop: None,
+            limit: None,
+            is_normal: false,
+            needs_action: false,
+        }
     }
 
     pub(super) fn limited(sentence: String) -> Obstacle {
@@ -45,6 +54,18 @@ impl Obstacle {
 
     pub(super) fn needing_action(self) -> Obstacle {
         Obstacle { needs_action: true, ..self }
+    }
+
+    pub(super) fn or_during_stop(self, sentence: String) -> Obstacle {
+        Obstacle { sentence_during_stop: Some(sentence), ..self }
+    }
+
+    /// The obstacle as it is described while the resource grants nothing.
+    pub(super) fn during_stop(mut self) -> Obstacle {
+        if let Some(sentence) = self.sentence_during_stop.take() {
+            self.sentence = sentence;
+        }
+        self
     }
 
     pub(super) fn with_limit(self, limit: &str) -> Obstacle {

@@ -18,19 +18,21 @@ pub(super) fn pace_obstacle(
 ) -> Obstacle {
     let with_key = with_key(key);
     let rates = rates_phrase(pace);
-    let slowly = format!("Permits{with_key} are granted slowly");
-    let mut sentence = match pace.cause() {
-        PaceCause::Refusals => {
-            let refusals = refusals_phrase(pace.refusals);
-            let others = other_callers_sentence(usage, key).unwrap_or_default();
-            format!("{refusals}, so permits{with_key} are granted slowly: {rates}.{others}")
-        }
-        PaceCause::AfterPause => format!("{slowly}, since the vendor had asked for a pause: {rates}."),
-        PaceCause::AfterOutage => format!("{slowly}, since the vendor had failed: {rates}."),
-        PaceCause::Unspecified => format!("{slowly}: {rates}."),
+    let sentence = |granted: &str| {
+        let slowly = format!("Permits{with_key} {granted} slowly");
+        let reason = match pace.cause() {
+            PaceCause::Refusals => {
+                let refusals = refusals_phrase(pace.refusals);
+                let others = other_callers_sentence(usage, key).unwrap_or_default();
+                format!("{refusals}, so permits{with_key} {granted} slowly: {rates}.{others}")
+            }
+            PaceCause::AfterPause => format!("{slowly}, since the vendor had asked for a pause: {rates}."),
+            PaceCause::AfterOutage => format!("{slowly}, since the vendor had failed: {rates}."),
+            PaceCause::Unspecified => format!("{slowly}: {rates}."),
+        };
+        format!("{reason} If the vendor takes more already, `tollgate resource resume {name}` ends that.")
     };
-    sentence += &format!(" If the vendor takes more already, `tollgate resource resume {name}` ends that.");
-    Obstacle::limited(sentence)
+    Obstacle::limited(sentence("are granted")).or_during_stop(sentence("after the stop will be granted"))
 }
 
 /// The observation behind a reduced rate or fewer slots, as the start of a sentence.
@@ -102,7 +104,8 @@ pub(super) fn refused_groups_obstacle(refused: &[RefusedCalls]) -> Option<Obstac
     if groups.is_empty() {
         return None;
     }
-    Some(Obstacle::limited(format!("Some calls wait: {}. Others go on.", list(&groups))))
+    let sentence = format!("Some calls wait: {}.", list(&groups));
+    Some(Obstacle::limited(format!("{sentence} Others go on.")).or_during_stop(sentence))
 }
 
 fn refused_group(refused: &RefusedCalls) -> Option<String> {

@@ -112,13 +112,18 @@ fn circuit_obstacle(condition: &VendorCondition) -> Option<Obstacle> {
                 condition.key
             )))
         }
-        CircuitState::HalfOpen => Some(Obstacle::limited(format!(
-            "The vendor is being tried after an outage{since}: only a few permits{} are granted until enough calls \
-             succeed ({} under way, {} succeeded).",
-            with_key(&condition.key),
-            circuit.probes_out,
-            circuit.probes_succeeded
-        ))),
+        CircuitState::HalfOpen => {
+            let with_key = with_key(&condition.key);
+            let sentence = format!(
+                "The vendor is being tried after an outage{since}: only a few permits{with_key} are granted until enough calls \
+                 succeed ({} under way, {} succeeded).",
+                circuit.probes_out, circuit.probes_succeeded
+            );
+            let later = format!(
+                "After the stop, a few calls{with_key} will try the vendor, which had an outage{since}."
+            );
+            Some(Obstacle::limited(sentence).or_during_stop(later))
+        }
         CircuitState::Closed | CircuitState::Unspecified => None,
     }
 }

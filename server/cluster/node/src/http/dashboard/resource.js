@@ -37,7 +37,7 @@ export async function resource(name) {
     !isTemplate && backlogTables(page, link),
     usage.held.length > 0 && slots(name, usage.held),
     usage.consumers.length > 0 && consumers(usage.consumers),
-    usage.budgets.length > 0 && budgets(usage.budgets),
+    usage.budgets.length > 0 && budgets(usage),
     !isTemplate && vendor(usage),
     definition.keys.length > 0 && keys(name, definition),
     instanceList,
@@ -82,12 +82,14 @@ function limit(definition, { limit: name, counters, scope_values: values, shadow
 /** `slots` is the defined number, if the limit has slots. */
 function counter(of, slots) {
   const percent = (100 * of.used) / Math.max(1, of.amount);
+  // The call after such a wait may only find that the vendor still has no room.
+  const next = of.held_for_seconds > 0 || of.used_by_others > 0 ? "next try" : "next permit";
   const remarks = [
     of.held_for_seconds > 0 && `blocked by the vendor for ${time(of.held_for_seconds)}`,
     of.used_by_others > 0 && `${number(of.used_by_others)} used outside Tollgate`,
     of.amount < slots && `${number(of.amount)} of the ${number(slots)} defined slots are used, as an estimate of the vendor's limit`,
     of.pace && "ramping up",
-    of.room_in_seconds > 0 ? `next permit in ${time(of.room_in_seconds)}` : of.used > 0 && `fully available in ${time(of.full_in_seconds)}`,
+    of.room_in_seconds > 0 ? `${next} in ${time(of.room_in_seconds)}` : of.used > 0 && `fully available in ${time(of.full_in_seconds)}`,
   ];
   return el(
     "div",
@@ -141,7 +143,7 @@ function consumers(all) {
   return table("Consumers", ["Consumer", "Permit requests (high)", "Permit requests (medium)", "Permit requests (low)", "Oldest request", "Usage"], rows);
 }
 
-function budgets(all) {
+function budgets({ budgets: all, limits }) {
   const rows = all.flatMap((budget) =>
     (budget.uses.length ? budget.uses : [null]).map((use) => ({
       key: `${budget.budget} ${use?.limit} ${use?.scope_value}`,
@@ -150,11 +152,18 @@ function budgets(all) {
         `${budget.open ? "open" : "closed"}${budget.changes_in_seconds === null ? "" : ` for ${time(budget.changes_in_seconds)}`}`,
         use ? `${use.limit} ${use.scope_value}` : "–",
         use ? [bar(use.used, use.ceiling, budget.budget, use.used >= use.ceiling), `${number(use.used)} / ${number(use.ceiling)}`] : "–",
-        use ? number(use.reserve_left) : "–",
+        use ? number(usableReserve(use, limits)) : "–",
       ],
     })),
   );
   return table("Budgets", ["Budget", "State", "Limit", "Used", "Reserve left"], rows);
+}
+
+/** The unused part of a reserve, but at most what its limit has left. Other programs can spend a reserve. */
+function usableReserve(use, limits) {
+  const of = limits.find(({ limit: name }) => name === use.limit)?.counters.find(({ scope_value: value }) => value === use.scope_value);
+  if (!of) return use.reserve_left;
+  return of.held_for_seconds > 0 ? 0 : Math.min(use.reserve_left, Math.max(0, of.available));
 }
 
 /** Circuits, paces, refused calls, and what the vendor said last about its limits. */

@@ -1,6 +1,7 @@
 //! Tests the state and the sentences that `explain` gives for each reason why permits are denied.
 
 mod concurrency;
+mod guesses;
 
 use tollgate_proto::v1::{
     BudgetFigures, BudgetUse, CallScope, Circuit, CircuitState, Concurrency, ConsumerFigures, CounterFigures,
@@ -418,6 +419,36 @@ fn the_explanation_says_why_each_budget_is_blocking_calls() {
             "What is left of `daily` (500) is reserved for `crm`.",
         ],
     );
+}
+
+#[test]
+fn the_explanation_says_when_the_reserves_exceed_what_is_left() {
+    let share = BudgetUse { limit: "daily".into(), ceiling: 500, reserve_left: 200, ..BudgetUse::default() };
+    let budget = |name: &str, open| BudgetFigures {
+        budget: name.into(),
+        open,
+        changes_in: None,
+        uses: vec![share.clone()],
+    };
+    for (available, is_sync_open, usable, sentence) in [
+        (400, true, 200, "What is left of `daily` (400) is reserved for `app` and `sync`."),
+        (300, false, 200, "What is left of `daily` (300) is reserved for `app` and `sync`."),
+        (
+            300,
+            true,
+            200,
+            "The reserves of `app` and `sync` (400) exceed what is left of `daily` (300), which goes to the budget that asks first.",
+        ),
+        (50, false, 50, "The reserve of `app` (200) exceeds what is left of `daily` (50)."),
+        (-5, true, 0, "Nothing is left of `daily`, although 400 are reserved for `app` and `sync`."),
+    ] {
+        let usage = modified_usage(|usage| {
+            usage.limits[0].counters[0].available = available;
+            usage.budgets = vec![budget("app", true), budget("sync", is_sync_open)];
+        });
+        assert_eq!(explain(&usage).sentences.last().unwrap(), sentence);
+        assert_eq!(usable_reserve(&usage, &share), usable);
+    }
 }
 
 #[test]
