@@ -9,6 +9,7 @@ import pytest
 from harness import eventually, free_ports
 from processes import Cluster
 from test_rollout import run, used
+from test_situations import work
 
 PATIENT = 'dispatch_tolerance = "5s"\n'
 BUDGETS = """budget = [
@@ -91,6 +92,75 @@ def test_a_consumer_whose_cheaper_calls_go_is_not_stopped(rig):
     assert "A budget has stopped `sync`" in run(rig, "resource", "usage", rig.resource).stdout
     rig.cluster.command("acquire", rig.resource, "--consumer=sync")
     assert not usage(rig)["stopped_consumers"]
+
+
+DAY = 'kind = "sliding_window", amount = 100, period = "24h"'
+
+
+def report_use(rig, calls, consumer="inbound"):
+    """Makes a call whose response says that the account has made so many of 100 calls."""
+    feedback = {"vendor": "salesforce", "status": 200, "headers": {"sforce-limit-info": f"api-usage={calls}/100"}}
+    work(rig, consumer, {"feedback": feedback})
+
+
+def leave_only_the_reserve(rig, limit):
+    """Another program leaves 40 calls, of which 49 are reserved. Then `other` is denied three times."""
+    definition = f'{PATIENT}feedback = {{ trusted_percent = 100 }}\nlimit = [{{ name = "daily", {limit} }}]\n'
+    rig.cluster.define(rig.resource, definition + BUDGETS.replace("LIMIT", "daily"))
+    report_use(rig, 60)
+    for _ in range(3):
+        assert is_denied(rig)
+
+
+def is_denied(rig):
+    return ": denied: " in run(rig, "acquire", rig.resource, "--consumer=other").stdout
+
+
+def test_a_wait_for_a_probe_stops_a_consumer_only_if_the_use_by_others_lasts_long(rig):
+    name = rig.resource
+    limits = {
+        f"{name}-short": 'kind = "sliding_window", amount = 100, period = "10m"',
+        f"{name}-refilling": 'kind = "token_bucket", capacity = 100, refill_amount = 1, refill_period = "100s"',
+        name: DAY,
+    }
+    for rig.resource, limit in limits.items():
+        leave_only_the_reserve(rig, limit)
+    assert eventually(lambda: alerts(rig, "consumer_stopped"))
+    [alert] = alerts(rig, "consumer_stopped")
+    assert re.search(r"is reserved .* checks again in .*, and the stop may last longer", alert["detail"])
+    stopped = [each for each in limits if rig.cluster.command("resource", "usage", each)["stopped_consumers"]]
+    assert stopped == [name]
+
+
+def test_a_probe_ends_a_stop_only_if_it_finds_room(rig):
+    def probe(calls):
+        rig.cluster.command("resource", "resume", rig.resource)
+        assert eventually(lambda: "checks again with the next call" in why(rig))
+        report_use(rig, calls, consumer="other")
+
+    leave_only_the_reserve(rig, DAY)
+    assert eventually(lambda: usage(rig)["stopped_consumers"])
+    probe(61)
+    assert is_denied(rig)
+    assert [each["denied"] for each in usage(rig)["stopped_consumers"]] == [4]
+    probe(1)
+    assert eventually(lambda: not usage(rig)["stopped_consumers"])
+
+
+def test_a_quota_that_others_have_spent_has_no_known_end_and_no_reserve(rig):
+    def table():
+        return run(rig, "resource", "usage", rig.resource).stdout
+
+    leave_only_the_reserve(rig, DAY)
+    assert re.search(r"^realtime .* 50 +40$", table(), re.M)
+    assert "The reserve of `realtime` (49) exceeds what is left of `daily` (40)." in why(rig)
+    report_use(rig, 100)
+    assert re.search(r"^realtime .* 50 +0$", table(), re.M)
+    assert usage(rig)["budgets"][1]["uses"][0]["reserve_left"] == 48
+    guess = r"used up.* Tollgate checks again in [^,]*, and the stop may last longer\."
+    assert re.search(guess, table())
+    assert re.search(guess, why(rig))
+    assert eventually(lambda: re.search(guess, str([each["summary"] + each["detail"] for each in alerts(rig, "quota_used_up")])))
 
 
 def test_why_counts_all_subjects_and_names_their_bound(rig):

@@ -39,6 +39,7 @@
 
 pub(super) mod claim;
 pub(super) mod debit;
+mod unprobed;
 pub(super) mod usage;
 
 use self::claim::Claim;
