@@ -140,18 +140,14 @@ impl<C> WaitingQueue<C> {
         let waiting = self.waiting_load(job.acquire, alternative, &forecast, limiter);
 
         let rank = self.jobs.rank(&group, since, load, |_| true, limiter);
-        let (mut due_in, mut last_due_in) = due_times(&rank, waiting, |ahead| forecast.due_in(ahead));
+        let (due_in, mut last_due_in) = due_times(&rank, waiting, |ahead| forecast.due_in(ahead));
         // All jobs share the whole limit, and those without another budget's reserve also share the rest of
-        // it.
+        // it. Only the displayed time allows for that: jobs that returned later would leave room unused.
         if forecast.meets_reserves() {
             let shares_the_rest = |consumer: &Label| !forecast.has_other_reserve(consumer);
             let rank = self.jobs.rank(&group, since, load, shares_the_rest, limiter);
-            let (own, last) = due_times(&rank, waiting, |ahead| forecast.due_beside_reserves(ahead));
+            let (_, last) = due_times(&rank, waiting, |ahead| forecast.due_beside_reserves(ahead));
             last_due_in = last_due_in.max(last);
-            // A guess can be too late, and would then leave room unused.
-            if !forecast.is_guess() {
-                due_in = due_in.max(own);
-            }
         }
         let place =
             Place { group, since, load, team: choice.team, last_runs_at: now.monotonic + last_due_in };
