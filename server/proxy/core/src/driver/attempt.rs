@@ -349,8 +349,8 @@ fn meter_refused_batch(
     Some(meter)
 }
 
-/// Whether the caller waits, and has signed the call with a nonce, which is valid once (RFC 5849, 3.3 and
-/// 3.5).
+/// Whether the caller waits, and has signed the call with a nonce, which is valid once (RFC 5849, 3.3, 3.5.1
+/// and 3.5.3).
 fn has_oauth_1_signature(call: &Call) -> bool {
     let authorization = call.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let mut places = [authorization, call.head.target.query()].into_iter().flatten();

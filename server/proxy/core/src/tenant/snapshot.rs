@@ -95,17 +95,17 @@ impl TenantSnapshot {
             }
         }
 
-        let belongs_to_this_proxy = |record: &Record| {
-            first_tenant_by_grant.contains_key(&record.id) || serves(upstreams, &record.owner)
-        };
+        let is_in_use = |record: &Record| first_tenant_by_grant.contains_key(&record.id);
+        let belongs_to_this_proxy = |record: &Record| is_in_use(record) || serves(upstreams, &record.owner);
         let mut records = Vec::new();
         if is_for_one_tenant {
             for id in first_tenant_by_grant.keys() {
                 records.extend(context.grants.record(id).await?);
             }
         } else if has_refresh_tokens(upstreams) {
-            // This returns all records. The predicate only selects the files that move into the shared store.
-            records = context.grants.repair_and_read_all(belongs_to_this_proxy).await?;
+            // This returns all records. The predicates only select the records that are written to the shared
+            // store.
+            records = context.grants.repair_and_read_all(belongs_to_this_proxy, is_in_use).await?;
         }
         let records: HashMap<_, _> = records.into_iter().map(|record| (record.id.clone(), record)).collect();
 

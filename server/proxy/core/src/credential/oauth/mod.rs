@@ -144,12 +144,13 @@ impl Grants {
     }
 
     /// The records of all grants. If the store is shared, first moves the records that `is_own` selects from
-    /// their files into it.
+    /// their files into it, and writes back the lost records that are in use.
     pub async fn repair_and_read_all(
         &self,
         is_own: impl Fn(&Record) -> bool,
+        is_in_use: impl Fn(&Record) -> bool,
     ) -> Result<Vec<Record>, VaultError> {
-        self.context.vault.repair_and_read_all(is_own).await
+        self.context.vault.repair_and_read_all(is_own, is_in_use).await
     }
 
     pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, VaultError> {
