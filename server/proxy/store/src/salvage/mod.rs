@@ -67,19 +67,21 @@ pub fn salvage(file: &Path) -> Result<Salvage> {
     });
     // The next run removes any leftovers.
     let _ = fs::remove_dir_all(&workspace);
-    result.map_err(|error| lack_of_room(&file).unwrap_or(error))
+    result.map_err(|error| with_lack_of_room(error, &file))
 }
 
-/// The error if the disk has no room for a second copy. SQLite reports a full disk as various other errors.
-fn lack_of_room(file: &Path) -> Option<Error> {
+/// Says that the disk is full, if it has no room for a second copy. SQLite reports a full disk as various
+/// other errors.
+fn with_lack_of_room(error: Error, file: &Path) -> Error {
     let length = |file: &Path| fs::metadata(file).map_or(0, |metadata| metadata.len());
     let needed = length(file) + length(&with_suffix(file, "-wal")) + SPARE_BYTES;
-    (free_bytes(file) < needed).then(|| {
-        Error::Unavailable(format!(
-            "the disk is full; make room for a second copy ({} MiB), and run the command again",
-            needed.div_ceil(1 << 20)
-        ))
-    })
+    if free_bytes(file) >= needed {
+        return error;
+    }
+    let mebibytes = needed.div_ceil(1 << 20);
+    Error::Unavailable(format!(
+        "the disk is full; make room for a second copy ({mebibytes} MiB), and run the command again"
+    ))
 }
 
 fn rebuild(file: &Path, rebuilt: &Path, begun_attempts: i64) -> Result<Salvage> {
