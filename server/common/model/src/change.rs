@@ -174,9 +174,10 @@ fn ways_to_replace(resource: &ResourceName, old: &Limit, new: &Limit) -> String 
         return "give it another name, or delete the resource and create it again".to_owned();
     }
     format!(
-        "or give it another name, which keeps its use. A preset's limit cannot be renamed: note its use, delete the \
-         resource, create it again, and run `tollgate resource reset {resource} --limit {} --used NUMBER`. The budgets \
-         and the other limits then begin unused",
+        "or give it another name, which keeps its use. A preset's limit cannot be renamed. For that, keep the cluster running, \
+         stop the callers, and run `tollgate calls pause --resource {resource}`. Note the limit's use, delete the resource, apply \
+         your file, and run `tollgate resource reset {resource} --limit {} --used NUMBER` before you resume. The budgets and the \
+         other limits then begin unused",
         new.name
     )
 }
