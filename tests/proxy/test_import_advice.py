@@ -57,6 +57,12 @@ def test_a_dry_run_names_a_pause_and_a_schedule_that_closes_first(rig, importer)
     assert "paused for another" in planned["warning"]
 
 
+def test_a_dry_run_counts_a_quotas_day_from_the_opening_of_the_schedule(importer):
+    importer.start(definition=PATIENT + schedule(7, 13) + window("daily", 20, "24h"))
+    importer.write("email", *addresses(21))
+    assert preview(importer)["ends_in_seconds"] > 29 * HOUR
+
+
 def test_lookups_without_a_result_are_marked_and_can_be_repeated_past_the_cache(importer):
     vendor = importer.start(definition=PATIENT + ROOMY, config=CACHED).calls.vendor
     vendor.script = lambda call: call.answer(b'{"result": "ok"}' if call.path.endswith("a") else b'{"note": "no credits"}')
@@ -102,6 +108,17 @@ def test_the_advice_cancels_only_the_dead_letters_of_corrected_rows(importer, fi
     corrected = importer.column("tollgate_call")[1]
     assert re.findall(r"calls cancel (.*)", importer.run(1, file=file)) == [corrected]
     calls.command("cancel", corrected)
+
+
+def test_the_advice_cancels_the_failed_trial_of_a_corrected_mapping(importer):
+    calls = importer.start(definition=PATIENT + ROOMY).calls
+    calls.vendor.script = lambda call: call.answer(b"{}", 200 if b'"email"' in call.body else 400)
+    importer.write("mail", *addresses(25))
+    importer.run(1)
+    importer.write("mail", *addresses(25)[1:])
+    [ids] = re.findall(r"calls cancel (.*)", importer.run(0, "--rename=mail=email"))
+    calls.command("cancel", *ids.split())
+    assert calls.backlog("import/contacts")["failed"] == 1, "the row that has left the file"
 
 
 def test_a_token_that_sees_only_its_team_is_not_told_that_no_calls_are_stored(rig, calls):

@@ -109,12 +109,14 @@ impl Deferred {
         let (paused_for, pause_warning) = resource_pause(usage).unzip();
         let opens_in = schedule.as_ref().map(Schedule::opens_in);
 
+        let starts_in = paused_for.max(opens_in).unwrap_or_default();
         let last_request = QueuedRequest {
             demand: &demand,
             consumer,
             own_ahead: requests.saturating_sub(1),
             others_ahead: competing_requests,
-            next_permit_in: paused_for.max(opens_in).unwrap_or_default(),
+            next_permit_in: starts_in,
+            starts_in,
             usage: Some(usage),
         };
         let ends_in = last_request.time_by_limits(definition);
@@ -155,7 +157,8 @@ impl Deferred {
         let schedule =
             definition.and_then(|definition| Schedule::of(consumer, definition, usage.as_deref()?));
         let denied_for = Duration::from_millis((queue.next_permit_at - self.store.now()).max(0) as u64);
-        let next_permit_in = denied_for.max(schedule.as_ref().map_or(Duration::ZERO, Schedule::opens_in));
+        let starts_in = schedule.as_ref().map_or(Duration::ZERO, Schedule::opens_in);
+        let next_permit_in = denied_for.max(starts_in);
 
         // The limits and the measured pace each give a time, and the later one counts.
         let request = QueuedRequest {
@@ -164,6 +167,7 @@ impl Deferred {
             own_ahead: requests_ahead,
             others_ahead: others.requests,
             next_permit_in,
+            starts_in,
             usage: usage.as_deref(),
         };
         let by_limits = definition.map_or(next_permit_in, |definition| request.time_by_limits(definition));
@@ -238,6 +242,8 @@ struct QueuedRequest<'a> {
     others_ahead: u64,
     /// The time until the queue's first call gets a permit, if a limit, a pause or a schedule holds it.
     next_permit_in: Duration,
+    /// The part of that time which a pause or a schedule causes.
+    starts_in: Duration,
     usage: Option<&'a Usage>,
 }
 
@@ -276,7 +282,8 @@ impl QueuedRequest<'_> {
             if matches!(limit.kind, Some(Kind::TokenBucket(_))) {
                 return time_for(missing);
             }
-            let next_window_in = if left.full_in.is_zero() { period } else { left.full_in };
+            // A window that is unused when the work starts lasts for a whole period from then.
+            let next_window_in = if left.full_in.is_zero() { self.starts_in + period } else { left.full_in };
             // The next window grants the first missing unit at once. With 100 a day, unit 100 needs no
             // further day, but 101 does.
             return Some(time_for(missing - 1)?.saturating_add(next_window_in));

@@ -14,8 +14,8 @@ pub struct Evidence {
     pub last_success: Option<Instant>,
 }
 
-/// Two other queues that time out show an outage, which may concern only some accounts. One such queue may just
-/// have a slow call too, so it counts only until the host serves a call.
+/// Two other queues that time out show an outage, which may concern only some accounts. One such queue may
+/// just have a slow call too, so it counts only until the host serves a call.
 pub fn is_outage(other_queues: impl Iterator<Item = Evidence>) -> bool {
     let mut timing_out_since = None;
     let mut last_success = None;

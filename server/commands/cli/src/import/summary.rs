@@ -225,7 +225,7 @@ impl Summary {
 
     /// Says how to repeat the rows without a result. The fullest column tells them best from the other rows.
     fn advice_on_rows_without_fields(&self, results: &Path) -> Option<String> {
-        let (field, _) = self.rows_by_field.iter().rev().max_by_key(|(_, rows)| *rows)?;
+        let (field, filled_rows) = self.rows_by_field.iter().rev().max_by_key(|(_, rows)| *rows)?;
         if self.without_fields == 0 {
             return None;
         }
@@ -239,7 +239,12 @@ impl Summary {
             )
         };
         let rows = format_rows(self.without_fields);
-        Some(format!("No --field came back for {rows}; see tollgate_message. {advice}"))
+        let typo = if *filled_rows == 0 {
+            " If its name is wrong, correct it, and a second run sends nothing again."
+        } else {
+            ""
+        };
+        Some(format!("No --field came back for {rows}; see tollgate_message.{typo} {advice}"))
     }
 
     pub fn json(&self, consumer: &str, results: &Path) -> Value {

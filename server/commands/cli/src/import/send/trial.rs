@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-const TRIAL_ROWS: usize = 20;
+pub const TRIAL_ROWS: usize = 20;
 
 impl Sender<'_> {
     /// Returns the failure again if an earlier run stopped because its trial had only warnings. Otherwise a
@@ -114,6 +114,8 @@ impl Sender<'_> {
              --keep-going hands over all rows anyway."
         } else if results.iter().any(|result| result.state == CallState::Unknown) {
             "The vendor may have performed the `unknown` rows, so check them there. Running the command again sends only the others."
+        } else if results.iter().all(|result| result.state == CallState::Cancelled) {
+            "Running the command again sends the cancelled rows."
         } else {
             "Correct the mapping, which --dry-run shows, and run the command again. --keep-going sends all rows anyway."
         };
