@@ -11,7 +11,6 @@ import links
 import metrics
 import presets
 import settings
-import verdicts
 from source import ROOT, Undescribed
 
 PAGES = {
@@ -29,7 +28,7 @@ def update(name: str, check_only: bool) -> list[str]:
     """Writes one page, or compares it with the file. Returns the problems."""
     relative = f"docs/reference/{name}.md"
     try:
-        text = "\n\n".join([NOTICE, *PAGES[name]()]) + "\n" if name in PAGES else verdicts.text()
+        text = "\n\n".join([NOTICE, *PAGES[name]()]) + "\n"
     except Undescribed as problem:
         return [f"{relative}: {problem}"]
     path = ROOT / relative
@@ -49,8 +48,7 @@ def main() -> int:
     mode.add_argument("--check", action="store_true", help="write nothing, and fail if a page is outdated")
     mode.add_argument("--links", action="store_true", help="only check the links of all tracked files; needs no binary")
     options = parser.parse_args()
-    names = [*PAGES, "verdicts"]
-    problems = links.broken() if options.links else [problem for name in names for problem in update(name, options.check)]
+    problems = links.broken() if options.links else [problem for name in PAGES for problem in update(name, options.check)]
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0
