@@ -22,11 +22,11 @@ import pytest
 from harness.sandbox import ROOT, Sandbox, blocks, commands, file_name, stop
 
 GUIDES = """proxy run credentials caching webhooks llm-tokens points-and-credits no-code choosing-limits budgets-and-priorities
-    templates troubleshooting bulk-imports share-llm-tokens slow-calls"""
+    templates troubleshooting bulk-imports"""
 LATER_PAGES = [*(f"docs/guides/{name}.md" for name in GUIDES.split()), "docs/reference/http.md", "docs/operating/alerts.md"]
 REFERENCE = """resources requests retries deferred-calls import merging
-    proxy proxy/upstreams proxy/credentials proxy/headers proxy/waiting proxy/cache proxy/operating
-    feedback feedback/reactions feedback/refusals feedback/own-presets"""
+    proxy proxy/upstreams proxy/credentials proxy/headers proxy/cache proxy/operating
+    feedback feedback/own-presets"""
 MOCK_VENDOR = "python3 docs/examples/mock_vendor.py"
 UP = "tollgate up docs/examples/mock.toml"
 RUST_EXAMPLES = "target/debug/examples"

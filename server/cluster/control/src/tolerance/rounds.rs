@@ -74,6 +74,7 @@ impl Rounds {
     }
 
     fn on_late_return(&mut self, granted_at: ClusterTime, age: Nanos, now: ClusterTime) -> Option<Widening> {
+        // The wider tolerance is twice the permit's age, up to a bound.
         // A frozen worker must not send a call after its slot may have been given away.
         let needed = (age + age).min(session::SEND_WITHIN);
         let can_help = age < session::SEND_WITHIN && needed > self.widened_to;

@@ -2,7 +2,7 @@
 //! The tests check the vendor's ledger of received calls for refusals and unused capacity.
 //!
 //! The default quick run suits busy machines. The full run (`just e2e`) takes minutes, and requires the
-//! utilization that `docs/reference/performance.md` reports.
+//! utilization that `tools/bench/README.md` reports.
 
 mod crashes;
 mod long_calls;

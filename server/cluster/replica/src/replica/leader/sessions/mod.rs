@@ -3,7 +3,7 @@
 //!
 //! * After [`PAUSE_AFTER`] of silence, the worker's requests are *parked*: they leave the waiting queue, so
 //!   that they are granted no slots. They return to their positions with its next heartbeat, so a live worker
-//!   is only briefly delayed.
+//!   is only briefly delayed. They do not count towards `max_waiters`, so they can find the queue full then.
 //! * After [`FREE_AFTER`], its permits are marked as silent, and their slots are freed when the vendor calls
 //!   have probably ended. Freeing a live worker's slots could exceed a limit, so this time counts only while
 //!   the cluster can receive heartbeats.
