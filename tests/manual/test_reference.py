@@ -38,8 +38,8 @@ def problems(root, page, check_only=True):
         ("metrics", METRICS, 'registry.register(NOVEL, "Help", m.ready);', "cannot read the name"),
         ("errors", STATUS, 'failure(Code::Aborted, "NOVEL")', "add NOVEL to [api]"),
         ("errors", STATUS, 'failure(code, "NOVEL")', "cannot find the status of NOVEL"),
-        ("errors", "server/proxy/core/src/driver/mod.rs", "Refusal::unavailable(Reason::Novel, message)", "add NOVEL to [proxy]"),
-        ("errors", "server/proxy/core/src/driver/mod.rs", "Refusal::new(status, novel, message)", "cannot read the status"),
+        ("errors", "server/proxy/core/src/driver/mod.rs", "ProxyError::unavailable(Reason::Novel, message)", "add NOVEL to [proxy]"),
+        ("errors", "server/proxy/core/src/driver/mod.rs", "ProxyError::new(status, novel, message)", "cannot read the status"),
         ("settings", "server/cluster/node/src/lib.rs", 'env::var("TOLLGATE_NOVEL")', "add TOLLGATE_NOVEL to [variables]"),
     ],
 )

@@ -72,10 +72,10 @@ def http_statuses(grpc_status: str) -> set[str]:
 
 
 def proxy_statuses(files: dict[str, str]) -> dict[str, set[str]]:
-    """Returns the HTTP statuses of each code. The refusals in the modules about health never reach a caller."""
+    """Returns the HTTP statuses of each code. The errors in the modules about health never reach a caller."""
     text = "\n".join(text for path, text in files.items() if "/health" not in path)
-    found = [arguments[:2] for _, arguments in calls(text, "Refusal::new")]
-    found += [["StatusCode::SERVICE_UNAVAILABLE", arguments[0]] for _, arguments in calls(text, "Refusal::unavailable")]
+    found = [arguments[:2] for _, arguments in calls(text, "ProxyError::new")]
+    found += [["StatusCode::SERVICE_UNAVAILABLE", arguments[0]] for _, arguments in calls(text, "ProxyError::unavailable")]
     statuses: defaultdict[str, set[str]] = defaultdict(set)
     for status, reason in found:
         name = reason_code(reason)
@@ -83,8 +83,8 @@ def proxy_statuses(files: dict[str, str]) -> dict[str, set[str]]:
             # Python has an older name for 413.
             status = status.removeprefix("StatusCode::").replace("PAYLOAD_TOO_LARGE", "REQUEST_ENTITY_TOO_LARGE")
             statuses[name].add(str(HTTPStatus[status].value))
-        elif [status, reason] != ["StatusCode::SERVICE_UNAVAILABLE", "reason"]:  # the body of `Refusal::unavailable`
-            raise Undescribed(f"cannot read the status and the code of the proxy's Refusal::new({status}, {reason}, …)")
+        elif [status, reason] != ["StatusCode::SERVICE_UNAVAILABLE", "reason"]:  # the body of `ProxyError::unavailable`
+            raise Undescribed(f"cannot read the status and the code of the proxy's ProxyError::new({status}, {reason}, …)")
     return statuses
 
 

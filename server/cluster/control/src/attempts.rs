@@ -44,7 +44,7 @@ enum State {
     /// The call is in flight, or its caller does not report successes.
     Open,
     Served,
-    Failed(Failure),
+    Failed(ObservedFailure),
     /// The attempt is left out of all decisions: its outcome is unknown, or its call keeps failing while
     /// other calls succeed.
     Ignored,
@@ -53,7 +53,7 @@ enum State {
 /// The details that are stored with a failed attempt. `CallFailure` is the limiter's full report, from which
 /// they are taken.
 #[derive(Clone, Copy, Debug)]
-pub struct Failure {
+pub struct ObservedFailure {
     pub kind: FailureKind,
     /// The id that all attempts of one call share.
     pub call: Option<CallId>,
@@ -96,7 +96,7 @@ impl Attempt {
             && matches(&calls.subject, &self.labels.subject)
     }
 
-    pub fn failure(&self) -> Option<&Failure> {
+    pub fn failure(&self) -> Option<&ObservedFailure> {
         match &self.state {
             State::Failed(failure) => Some(failure),
             _ => None,
@@ -104,7 +104,7 @@ impl Attempt {
     }
 
     /// The failure, if it is a rate limit refusal or a 503, which some vendors use for rate limits.
-    pub fn refusal(&self) -> Option<&Failure> {
+    pub fn refusal(&self) -> Option<&ObservedFailure> {
         self.failure().filter(|failure| failure.kind != FailureKind::Error)
     }
 
@@ -188,7 +188,7 @@ impl Attempts {
     /// Records a failure. `shared_wait` is the vendor's `Retry-After`, if that also applies to other calls of
     /// the endpoint.
     pub fn mark_failed(&mut self, failed: &FailedAttempt, shared_wait: Option<Nanos>) {
-        self.0[failed.position].state = State::Failed(Failure {
+        self.0[failed.position].state = State::Failed(ObservedFailure {
             kind: failed.failure.kind,
             call: failed.failure.call_id,
             wait_until: shared_wait.map(|wait| failed.now + wait),
@@ -271,7 +271,7 @@ pub struct DistinctCalls {
 
 impl DistinctCalls {
     /// Adds a failure, and returns whether it is the first of its call.
-    pub fn insert(&mut self, failure: &Failure) -> bool {
+    pub fn insert(&mut self, failure: &ObservedFailure) -> bool {
         failure.call.is_none_or(|call| self.seen_ids.insert(call)) || seeded_bug!("retry-is-new-evidence")
     }
 }

@@ -32,7 +32,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 /// Why a call failed. It becomes a gRPC status for a whole RPC, or a [`v1::CallError`] for one call in a
 /// batch or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct ApiError {
     code: Code,
     /// The machine-readable reason, such as `NO_LEADER`.
     reason: &'static str,
@@ -59,23 +59,23 @@ enum Detail {
     MissingFallback(String),
 }
 
-impl Failure {
-    fn new(code: Code, reason: &'static str, problem: impl fmt::Display) -> Failure {
-        Failure { code, reason, message: problem.to_string(), detail: Detail::None }
+impl ApiError {
+    fn new(code: Code, reason: &'static str, problem: impl fmt::Display) -> ApiError {
+        ApiError { code, reason, message: problem.to_string(), detail: Detail::None }
     }
 
-    fn overloaded(problem: impl fmt::Display) -> Failure {
-        Failure::new(Code::ResourceExhausted, "OVERLOADED", problem)
+    fn overloaded(problem: impl fmt::Display) -> ApiError {
+        ApiError::new(Code::ResourceExhausted, "OVERLOADED", problem)
             .with_detail(Detail::RetryAfter(OVERLOADED_RETRY_AFTER))
     }
 
-    fn with_detail(self, detail: Detail) -> Failure {
-        Failure { detail, ..self }
+    fn with_detail(self, detail: Detail) -> ApiError {
+        ApiError { detail, ..self }
     }
 
     /// Prefixes the message of a `NOT_FOUND` error with the name of the missing item. Leaves other errors
     /// unchanged.
-    pub fn with_missing_name(mut self, name: &str) -> Failure {
+    pub fn with_missing_name(mut self, name: &str) -> ApiError {
         if self.code == Code::NotFound {
             self.message = format!("{}: {}", clip(name), self.message);
         }
@@ -94,16 +94,16 @@ impl Failure {
     }
 
     /// Appends a "did you mean" suggestion with this name to the message.
-    pub fn with_suggestion(mut self, name: &str) -> Failure {
+    pub fn with_suggestion(mut self, name: &str) -> ApiError {
         self.message += &format!("; did you mean `{name}`?");
         self
     }
 
     /// Logs and creates the error for a reply whose type does not match the call. The cause is a version
     /// mismatch or a bug.
-    pub fn mismatch(reply: &impl fmt::Debug) -> Failure {
+    pub fn mismatch(reply: &impl fmt::Debug) -> ApiError {
         tracing::error!(?reply, "the type of a reply does not match its call");
-        Failure::new(Code::Internal, "INTERNAL", "the cluster's reply does not match the call")
+        ApiError::new(Code::Internal, "INTERNAL", "the cluster's reply does not match the call")
     }
 
     /// Converts the failure into the gRPC status of a whole RPC.
@@ -159,46 +159,46 @@ impl Failure {
 
     /// The error for a permit request on a connection or stream that already has `max` requests waiting in
     /// the queue. More waiting requests would leave no room for the client's other calls, such as releases.
-    pub fn too_many_waiting(place: &str, max: usize) -> Failure {
+    pub fn too_many_waiting(place: &str, max: usize) -> ApiError {
         let problem = format_args!(
             "this {place} already has the maximum of {max} waiting requests: wait for some to finish, or open another {place}"
         );
-        Failure::overloaded(problem)
+        ApiError::overloaded(problem)
     }
 
     /// The error for a token that has so many connections to this node that it could lock out other callers.
-    pub fn too_many_connections() -> Failure {
+    pub fn too_many_connections() -> ApiError {
         let problem = "this token already uses as many connections as this node has left for other tokens: reuse connections, or use another \
                        node";
-        Failure::overloaded(problem)
+        ApiError::overloaded(problem)
     }
 
     /// The error for a batched request that is still queued when the batch's response must be sent. The
     /// response cannot wait longer, because the permits already granted to the batch's other requests would
     /// expire.
-    pub fn others_were_granted() -> Failure {
+    pub fn others_were_granted() -> ApiError {
         let problem = "other requests in this batch were granted and cannot wait for this one: send it again with waited_for";
-        Failure::overloaded(problem)
+        ApiError::overloaded(problem)
     }
 
     /// The error for a request about deferred calls (vendor calls that a proxy has stored) that no running
     /// proxy has reported.
-    pub fn no_proxy() -> Failure {
+    pub fn no_proxy() -> ApiError {
         let problem = "no running proxy has reported such deferred calls for this resource";
-        Failure::new(Code::FailedPrecondition, "NO_PROXY", problem)
+        ApiError::new(Code::FailedPrecondition, "NO_PROXY", problem)
     }
 
     /// The error for a caller without a valid token or certificate.
-    pub fn unauthenticated(problem: &str) -> Failure {
-        Failure::new(Code::Unauthenticated, UNAUTHENTICATED, problem)
+    pub fn unauthenticated(problem: &str) -> ApiError {
+        ApiError::new(Code::Unauthenticated, UNAUTHENTICATED, problem)
     }
 
     /// The error for a read that arrives while the maximum number of large responses is in flight.
-    pub fn too_many_large_responses(max: usize) -> Failure {
+    pub fn too_many_large_responses(max: usize) -> ApiError {
         let problem = format_args!(
             "{max} reads are waiting for a leader, or for clients to take their responses: see `tollgate cluster status`, and try again"
         );
-        Failure::overloaded(problem)
+        ApiError::overloaded(problem)
     }
 
     /// The gRPC status code.
@@ -220,18 +220,18 @@ fn conflicts_with(what: &str) -> HashMap<String, String> {
     HashMap::from([(CONFLICTS_WITH.to_owned(), what.to_owned())])
 }
 
-impl From<Invalid> for Failure {
-    fn from(Invalid(violations): Invalid) -> Failure {
+impl From<Invalid> for ApiError {
+    fn from(Invalid(violations): Invalid) -> ApiError {
         let texts: Vec<String> =
             violations.iter().take(VIOLATIONS_MAX).map(|violation| clip(&violation.to_string())).collect();
-        Failure::new(Code::InvalidArgument, "INVALID_FIELD", texts.join("; "))
+        ApiError::new(Code::InvalidArgument, "INVALID_FIELD", texts.join("; "))
             .with_detail(Detail::Fields(violations))
     }
 }
 
-impl From<ReplicaError> for Failure {
-    fn from(refusal: ReplicaError) -> Failure {
-        let failure = |code, reason| Failure::new(code, reason, &refusal);
+impl From<ReplicaError> for ApiError {
+    fn from(refusal: ReplicaError) -> ApiError {
+        let failure = |code, reason| ApiError::new(code, reason, &refusal);
         match refusal {
             // The router itself retries after `NotLeader`. So if that error gets here, no leader was found.
             ReplicaError::NotLeader { .. } | ReplicaError::NoLeader => failure(Code::Unavailable, NO_LEADER),
@@ -261,9 +261,9 @@ impl From<ReplicaError> for Failure {
     }
 }
 
-impl From<CommandError> for Failure {
-    fn from(rejection: CommandError) -> Failure {
-        let failure = |code, reason| Failure::new(code, reason, &rejection);
+impl From<CommandError> for ApiError {
+    fn from(rejection: CommandError) -> ApiError {
+        let failure = |code, reason| ApiError::new(code, reason, &rejection);
         match &rejection {
             CommandError::ResourceNotFound => failure(Code::NotFound, RESOURCE_NOT_FOUND),
             CommandError::AlternativeNotFound { resource, .. } => failure(Code::NotFound, RESOURCE_NOT_FOUND)
@@ -290,7 +290,7 @@ impl From<CommandError> for Failure {
             CommandError::TooManyCounters { .. } => failure(Code::ResourceExhausted, "TOO_MANY_COUNTERS")
                 .with_detail(Detail::Quota("counters".to_owned())),
             CommandError::Invalid(violation) => {
-                Failure::new(Code::InvalidArgument, "INVALID_FIELD", clip(&violation.to_string()))
+                ApiError::new(Code::InvalidArgument, "INVALID_FIELD", clip(&violation.to_string()))
                     .with_detail(Detail::Conflict(violation.clone()))
             }
             CommandError::RequestIdReused => failure(Code::AlreadyExists, "REQUEST_ID_REUSED"),
@@ -317,18 +317,18 @@ impl From<CommandError> for Failure {
     }
 }
 
-impl From<ExportError> for Failure {
-    fn from(error: ExportError) -> Failure {
+impl From<ExportError> for ApiError {
+    fn from(error: ExportError) -> ApiError {
         match error {
-            ExportError::NoState => Failure::new(Code::FailedPrecondition, "NO_STATE", error),
-            _ => Failure::new(Code::Internal, "INTERNAL", error),
+            ExportError::NoState => ApiError::new(Code::FailedPrecondition, "NO_STATE", error),
+            _ => ApiError::new(Code::Internal, "INTERNAL", error),
         }
     }
 }
 
-impl From<MemberRefusal> for Failure {
-    fn from(refusal: MemberRefusal) -> Failure {
-        let failure = |code, reason| Failure::new(code, reason, &refusal);
+impl From<MemberRefusal> for ApiError {
+    fn from(refusal: MemberRefusal) -> ApiError {
+        let failure = |code, reason| ApiError::new(code, reason, &refusal);
         match refusal {
             MemberRefusal::Exists(_) => failure(Code::AlreadyExists, "MEMBER_EXISTS"),
             MemberRefusal::IdWasRemoved(_) => failure(Code::FailedPrecondition, "MEMBER_REMOVED"),

@@ -13,7 +13,7 @@ use http::{
 };
 use subtle::ConstantTimeEq;
 use tokio::net::{TcpListener, TcpStream};
-use tollgate_proxy::{Body, Refusal};
+use tollgate_proxy::{Body, ProxyError};
 
 use super::{
     owners::{SocketOwners, descendant_runs_as},
@@ -73,7 +73,7 @@ impl AccessControl {
         if self.password.is_none() {
             // The owner check has failed. It also fails for a closed connection, whose owner is unknown.
             report.warn_once("refused a connection that had closed already, or is another user's".to_owned());
-            return Refusal::response(
+            return ProxyError::response(
                 StatusCode::FORBIDDEN,
                 "NOT_PERMITTED",
                 "this port is for another user's program",
@@ -82,7 +82,7 @@ impl AccessControl {
         report.warn_once(
             "a connection lacked the password in HTTPS_PROXY; a Java program works only on Linux".to_owned(),
         );
-        let mut response = Refusal::response(
+        let mut response = ProxyError::response(
             StatusCode::PROXY_AUTHENTICATION_REQUIRED,
             "UNAUTHENTICATED",
             "send the password in HTTPS_PROXY",

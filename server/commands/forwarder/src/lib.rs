@@ -46,7 +46,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tollgate_net::root_cause;
-use tollgate_proxy::{Body, Refusal};
+use tollgate_proxy::{Body, ProxyError};
 use tollgate_vendors::route::Origin;
 
 use self::{access_control::AccessControl, other_hosts::OtherHosts, report::Report, trust::Trust};
@@ -271,5 +271,5 @@ where
 }
 
 fn bad_request(message: &str) -> Response<Body> {
-    Refusal::response(StatusCode::BAD_REQUEST, "INVALID_REQUEST", message)
+    ProxyError::response(StatusCode::BAD_REQUEST, "INVALID_REQUEST", message)
 }

@@ -31,7 +31,7 @@ use tollgate_net::{
     headers::{remove_hop_by_hop, text},
     root_cause,
 };
-use tollgate_proxy::{Body, Refusal};
+use tollgate_proxy::{Body, ProxyError};
 use tollgate_vendors::route::Origin;
 
 use super::{Forwarder, bad_request, serve_http};
@@ -182,7 +182,7 @@ impl Forwarder {
     /// Builds an error response. Also prints the error, because many programs hide the body of a response.
     fn warn_and_refuse(&self, status: StatusCode, code: &str, message: &str) -> Response<Body> {
         self.report.warn_once(message.to_owned());
-        Refusal::response(status, code, message)
+        ProxyError::response(status, code, message)
     }
 }
 

@@ -30,24 +30,24 @@ pub fn host<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
 
 /// Why a request may come from a web page of another site.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ForbiddenRequest {
     /// The request has this host name, which is not allowed.
     UnknownHost(String),
     /// The request's `Origin` is another site.
     CrossSite,
 }
 
-/// The error message for [`Refusal::CrossSite`].
+/// The error message for [`ForbiddenRequest::CrossSite`].
 pub const CROSS_SITE: &str = "web pages of other sites cannot use this port";
 
 /// Returns `None` if the request is allowed. `is_own` says whether a host name is configured as a name of
 /// this server.
-pub fn refusal(
+pub fn forbidden(
     method: &Method,
     host: &str,
     headers: &HeaderMap,
     is_own: impl Fn(&str) -> bool,
-) -> Option<Refusal> {
+) -> Option<ForbiddenRequest> {
     let may_be_from_browser =
         headers.contains_key(header::ORIGIN) || [Method::GET, Method::HEAD].contains(method);
     if !may_be_from_browser {
@@ -57,10 +57,10 @@ pub fn refusal(
     // Block DNS rebinding.
     let name = without_port(host);
     if !is_private(name) && !is_own(name) {
-        return Some(Refusal::UnknownHost(name.to_owned()));
+        return Some(ForbiddenRequest::UnknownHost(name.to_owned()));
     }
 
-    has_other_origin(headers, host).then_some(Refusal::CrossSite)
+    has_other_origin(headers, host).then_some(ForbiddenRequest::CrossSite)
 }
 
 /// Whether the request has an `Origin` that is not at `host`.
@@ -112,7 +112,7 @@ mod tests {
         if let Some(origin) = origin {
             headers.insert(header::ORIGIN, HeaderValue::from_str(origin).unwrap());
         }
-        refusal(method, host, &headers, |name| name == "permits.acme.example").is_some()
+        forbidden(method, host, &headers, |name| name == "permits.acme.example").is_some()
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub use self::{
     call::Summary,
     config::{Settings, UpstreamConfig, read_upstreams},
     driver::ACCESS_LOG,
-    parts::{body::Body, reason::Reason, refusal::Refusal},
+    parts::{body::Body, proxy_error::ProxyError, reason::Reason},
     server::{Extension, Handler, Precedence, Proxy, ResponseFuture},
     state::upstreams::{ListenPort, Upstreams},
 };
@@ -60,7 +60,7 @@ pub mod toolkit {
             history::{FailedAttempt, Trace},
         },
         driver::{
-            AccessLogEntry, Failure,
+            AccessLogEntry, AttemptFailure,
             background::{AttemptResult, attempt_once},
             conclude,
             direct::perform,

@@ -2,7 +2,7 @@
 
 use http::{Response, StatusCode};
 use tollgate_proxy::{
-    Body, Reason, Refusal,
+    Body, ProxyError, Reason,
     toolkit::{Call, Source},
 };
 use tollgate_store::{Acceptance, Difference, ExistingCall, State};
@@ -24,7 +24,7 @@ pub async fn accept(
     deferred: &Deferred,
     call: &mut Call,
     deferral: Box<Deferral>,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, ProxyError> {
     // Only a few large bodies may be in memory at once. The guard is held until the call is stored.
     // `ok` hides no error, because the semaphore is never closed.
     let _memory_guard = if call.upload.is_small() {
@@ -54,7 +54,7 @@ pub async fn accept(
         Acceptance::Duplicate(ExistingCall { id, .. }) => {
             let record = deferred.store.records(vec![id]).await.map_err(store_error)?.pop();
             let record = record.ok_or_else(|| {
-                Refusal::unavailable(Reason::StoreUnavailable, "the earlier call has just expired")
+                ProxyError::unavailable(Reason::StoreUnavailable, "the earlier call has just expired")
             })?;
             let mut forecast = deferred.forecast_for_record(&record, definition);
             if record.state.is_dead() || record.state == State::Cancelled {
@@ -78,7 +78,7 @@ fn repeated(mut receipt: Response<Body>) -> Response<Body> {
 }
 
 /// The error for a call that has the idempotency key of an earlier call, but differs from it.
-fn key_reused(ExistingCall { id, difference, .. }: &ExistingCall) -> Refusal {
+fn key_reused(ExistingCall { id, difference, .. }: &ExistingCall) -> ProxyError {
     let problem = match difference {
         Some(Difference::Credential) => {
             "another credential; name the account in Tollgate-Subject on both calls, or use a new key"
@@ -86,5 +86,5 @@ fn key_reused(ExistingCall { id, difference, .. }: &ExistingCall) -> Refusal {
         _ => "another method, path or body; use a new key, or cancel that call if it waits or has failed",
     };
     let message = format!("the idempotency key belongs to {id}, which has {problem}");
-    Refusal::new(StatusCode::UNPROCESSABLE_ENTITY, Reason::IdempotencyKeyReused, message)
+    ProxyError::new(StatusCode::UNPROCESSABLE_ENTITY, Reason::IdempotencyKeyReused, message)
 }

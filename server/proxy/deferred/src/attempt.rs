@@ -29,7 +29,7 @@ pub async fn run(replayer: Replayer) {
 
     let progress = match loaded {
         Ok(calls) => send(&replayer, calls).await,
-        Err(error) => Progress::Paused(replayer.retry_policy().pause_after_refusal(&store_error(error))),
+        Err(error) => Progress::Paused(replayer.retry_policy().pause_after_error(&store_error(error))),
     };
     // Ignore a closed channel, because the queue's task may have ended.
     let _ = replayer.progress.send((call.id, progress));

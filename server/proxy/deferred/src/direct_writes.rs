@@ -11,7 +11,7 @@ use http::Response;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tollgate_proxy::{
-    Body, Refusal,
+    Body, ProxyError,
     toolkit::{Call, perform},
 };
 use tollgate_store::{CallId, Millis, Store};
@@ -40,7 +40,7 @@ struct PendingWrite<'a> {
 
 impl DirectWrites {
     /// Performs a direct call, and records it if it is a write.
-    pub async fn perform(&self, call: &mut Call, store: &Store) -> Result<Response<Body>, Refusal> {
+    pub async fn perform(&self, call: &mut Call, store: &Store) -> Result<Response<Body>, ProxyError> {
         let path = self.path(&call.instance.name, call.head.target.path());
         let write = (!call.only_reads()).then(|| PendingWrite::begin(self, path));
         let response = perform(call).await?;

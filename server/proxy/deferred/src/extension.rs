@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use http::Request;
 use tollgate_client::v1::{ProxyUpstream, ReportProxyResponse};
 use tollgate_proxy::{
-    Body, Extension, Handler, Precedence, Refusal, ResponseFuture, UpstreamConfig, Upstreams,
+    Body, Extension, Handler, Precedence, ProxyError, ResponseFuture, UpstreamConfig, Upstreams,
     tenants::GrantTable,
     toolkit::{AdmittedRequest, Context},
 };
@@ -60,7 +60,7 @@ impl Extension for DeferralExtension {
     }
 
     /// Returns a handler that stores a deferred call, or that sends and records a direct write.
-    fn intercept(&self, request: &mut AdmittedRequest) -> Result<Option<Handler>, Refusal> {
+    fn intercept(&self, request: &mut AdmittedRequest) -> Result<Option<Handler>, ProxyError> {
         let deferral = Deferral::read(self.0.as_deref(), request)?;
         // Without a store, `Deferral::read` has already refused a deferred call.
         let Some(deferred) = self.0.clone() else { return Ok(None) };
@@ -76,7 +76,7 @@ impl Extension for DeferralExtension {
     }
 
     /// The store's current failure, if any, which makes all upstreams unhealthy.
-    fn problem(&self) -> Option<Refusal> {
+    fn problem(&self) -> Option<ProxyError> {
         let store = &self.0.as_ref()?.store;
         if store.is_corrupt() {
             Some(crate::store_damaged())

@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::{sync::mpsc::UnboundedSender, time::Instant};
-use tollgate_proxy::{Reason, Refusal, toolkit};
+use tollgate_proxy::{ProxyError, Reason, toolkit};
 use tollgate_store::{Attempt, CallId};
 
 use crate::{Deferred, direct_writes::PathHash, history::QueueHistory, progress::Progress, store_error};
@@ -48,11 +48,11 @@ pub enum Conflict {
 }
 
 impl toolkit::Journal for Journal {
-    fn before_send(&mut self) -> BoxFuture<'_, Result<(), Refusal>> {
+    fn before_send(&mut self) -> BoxFuture<'_, Result<(), ProxyError>> {
         Box::pin(self.begin())
     }
 
-    fn not_performed(&mut self) -> BoxFuture<'_, Result<(), Refusal>> {
+    fn not_performed(&mut self) -> BoxFuture<'_, Result<(), ProxyError>> {
         Box::pin(self.undo())
     }
 
@@ -69,7 +69,7 @@ impl Journal {
 
     /// Fails if the request would repeat an update over a newer direct write. Such an update leaves its
     /// batch.
-    pub fn check_repeats(&mut self) -> Result<(), Refusal> {
+    pub fn check_repeats(&mut self) -> Result<(), ProxyError> {
         let writes = &self.deferred.direct_writes;
         let attempts = iter::once(&mut self.attempt).chain(&mut self.rest_of_batch);
         for attempt in attempts.filter(|attempt| attempt.may_have_been_performed) {
@@ -83,30 +83,34 @@ impl Journal {
                 attempt.batch = None;
             }
         }
-        if self.conflict.is_some() { Err(conflict_refusal()) } else { Ok(()) }
+        if self.conflict.is_some() { Err(conflict_error()) } else { Ok(()) }
     }
 
     /// Refuses the first permit of a call that overtakes unsendable calls, so that those are tried once more.
     /// The permit may be due to a repair, after which they must not fail.
-    fn confirm_overtaking(&mut self) -> Result<(), Refusal> {
+    fn confirm_overtaking(&mut self) -> Result<(), ProxyError> {
         let granted = &self.deferred.granted_overtakers;
         if !self.attempt.overtakes_unsendable() || granted.lock().get(&self.id).is_some() {
             return Ok(());
         }
         granted.lock().insert(self.id, ());
         self.conflict = Some(Conflict::Undecided);
-        Err(conflict_refusal())
+        Err(conflict_error())
     }
 
     /// Commits that the call is being sent. The call must not be sent unless this succeeds.
-    async fn begin(&mut self) -> Result<(), Refusal> {
+    async fn begin(&mut self) -> Result<(), ProxyError> {
         self.confirm_overtaking()?;
         self.check_repeats()?;
         // Ignore a closed channel, because the queue's task may have ended.
         let _ = self.progress.send((self.id, Progress::Granted));
         let has_begun = self.attempt.begin_with(&mut self.rest_of_batch).await.map_err(store_error)?;
         if !has_begun {
-            return Err(Refusal::new(StatusCode::CONFLICT, Reason::WrongState, "the call no longer waits"));
+            return Err(ProxyError::new(
+                StatusCode::CONFLICT,
+                Reason::WrongState,
+                "the call no longer waits",
+            ));
         }
         self.sent_at = Some(Instant::now());
         Ok(())
@@ -114,13 +118,13 @@ impl Journal {
 
     /// Commits that the vendor has not performed the attempt. Otherwise a crash during the next wait would
     /// make the call uncertain.
-    async fn undo(&mut self) -> Result<(), Refusal> {
+    async fn undo(&mut self) -> Result<(), ProxyError> {
         let begun = self.attempts().filter(|attempt| attempt.is_begun());
         let undone = join_all(begun.map(|attempt| attempt.put_back(Duration::ZERO))).await;
         undone.into_iter().collect::<Result<_, _>>().map_err(store_error)
     }
 }
 
-fn conflict_refusal() -> Refusal {
-    Refusal::new(StatusCode::CONFLICT, Reason::WrongState, "another write goes first")
+fn conflict_error() -> ProxyError {
+    ProxyError::new(StatusCode::CONFLICT, Reason::WrongState, "another write goes first")
 }

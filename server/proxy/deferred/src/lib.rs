@@ -83,7 +83,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tollgate_proxy::{Reason, Refusal};
+use tollgate_proxy::{ProxyError, Reason};
 use tollgate_store::{CallId, Error, QueueId, Store};
 
 pub use self::grants::StoredGrants;
@@ -171,26 +171,28 @@ impl Deferred {
     }
 }
 
-/// The refusal for an error of the store. It leaves out the cause, which may name hosts and users of the
+/// The response to an error of the store. It leaves out the cause, which may name hosts and users of the
 /// database.
-fn store_error(error: Error) -> Refusal {
+fn store_error(error: Error) -> ProxyError {
     match error {
-        Error::Full => Refusal::unavailable(Reason::StoreFull, error.to_string()),
-        Error::Damaged => Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, Reason::Damaged, error.to_string()),
+        Error::Full => ProxyError::unavailable(Reason::StoreFull, error.to_string()),
+        Error::Damaged => {
+            ProxyError::new(StatusCode::INTERNAL_SERVER_ERROR, Reason::Damaged, error.to_string())
+        }
         Error::Corrupt(_) => store_damaged(),
-        Error::Unavailable(_) | Error::Misconfigured(_) => Refusal::unavailable(
+        Error::Unavailable(_) | Error::Misconfigured(_) => ProxyError::unavailable(
             Reason::StoreUnavailable,
             "the store of deferred calls does not work; the proxy's log says why",
         ),
     }
 }
 
-fn store_damaged() -> Refusal {
+fn store_damaged() -> ProxyError {
     let message = "the store of deferred calls is damaged; see `tollgate store salvage --help`";
-    Refusal::unavailable(Reason::StoreUnavailable, message).with_cause(Reason::StoreDamaged)
+    ProxyError::unavailable(Reason::StoreUnavailable, message).with_cause(Reason::StoreDamaged)
 }
 
-fn no_store() -> Refusal {
+fn no_store() -> ProxyError {
     let message = "this proxy cannot defer calls, because it has no store; start it with --store";
-    Refusal::new(StatusCode::NOT_IMPLEMENTED, Reason::NoStore, message)
+    ProxyError::new(StatusCode::NOT_IMPLEMENTED, Reason::NoStore, message)
 }

@@ -19,7 +19,7 @@ use std::{collections::HashMap, iter, time::Duration};
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, header};
 use tokio::time::Instant;
-use tollgate_proxy::{Reason, Refusal, toolkit::Call};
+use tollgate_proxy::{ProxyError, Reason, toolkit::Call};
 use tollgate_runtime::clock::BootInstant;
 use tollgate_store::{Attempt, FinalState, Head, LoadedCall, LoadedRequest, Outcome, Pause};
 use tollgate_vendors::route::merge::{Batch, MergeRule, Part};
@@ -81,7 +81,7 @@ pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCa
     let members = journal.attempts().collect();
     match sent {
         Ok(sent) => store_results(replayer, members, &batch, sent, sent_at).await,
-        Err(refusal) => requeue_unsent(replayer, members, &refusal).await,
+        Err(error) => requeue_unsent(replayer, members, &error).await,
     }
 }
 
@@ -113,9 +113,9 @@ fn batch_uri(single_uri: &str, single: &Call, batch_path: &str) -> Option<String
 
 /// Requeues the calls of a batch that the proxy has refused to send. If the error is permanent, the calls are
 /// sent unbatched, because an error of the batch must not fail a call that may be valid.
-async fn requeue_unsent(replayer: &Replayer, mut members: Vec<&mut Attempt>, refusal: &Refusal) -> Progress {
-    let is_permanent = matches!(refusal.reason, Reason::InvalidRequest | Reason::NotPermitted);
-    match replayer.retry_policy().decide_unsent(refusal) {
+async fn requeue_unsent(replayer: &Replayer, mut members: Vec<&mut Attempt>, error: &ProxyError) -> Progress {
+    let is_permanent = matches!(error.reason, Reason::InvalidRequest | Reason::NotPermitted);
+    match replayer.retry_policy().decide_unsent(error) {
         Decision { next: NextState::Wait(delay), progress } if !is_permanent => {
             put_back(replayer, members, delay).await;
             progress
@@ -323,7 +323,7 @@ fn unknown_outcome(sent: &SentRequest<'_>) -> Outcome {
             let status = received.head.status.as_u16();
             format!("the vendor responded with {status}: {}", received.outcome(&sent.judgement).message)
         }
-        Err(refusal) => refusal.message.clone(),
+        Err(error) => error.message.clone(),
     };
     let message = format!("the vendor may have performed the call as part of a batch; {cause}");
     Outcome { reason: "OUTCOME_UNKNOWN".to_owned(), message, ..Outcome::default() }

@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tollgate_model::Label;
 use tollgate_presentation::text::thousands;
 use tollgate_proxy::{
-    Reason, Refusal,
+    ProxyError, Reason,
     toolkit::{Bearer, Call, body_aborted},
 };
 use tollgate_store::{CapacityLimit, Error, Key, NewCall, QueueLabels};
@@ -32,7 +32,7 @@ pub async fn new_call(
     deferred: &Deferred,
     call: &mut Call,
     deferral: Box<Deferral>,
-) -> Result<NewCall, Refusal> {
+) -> Result<NewCall, ProxyError> {
     check_labels(call)?;
     // Connect to the store if it has not been reached yet, because the hashes below need its key.
     let was_never_reached = deferred.store.id() == 0;
@@ -91,21 +91,21 @@ fn credential_hash_without_subject(call: &Call) -> Option<String> {
 }
 
 /// The team of a caller's token.
-pub fn team(bearer: &Bearer) -> Result<&str, Refusal> {
+pub fn team(bearer: &Bearer) -> Result<&str, ProxyError> {
     let too_old =
-        || Refusal::misconfigured("deferred calls with tokens need nodes of version 0.4.0 or later");
+        || ProxyError::misconfigured("deferred calls with tokens need nodes of version 0.4.0 or later");
     bearer.team().ok_or_else(too_old)
 }
 
 /// Rejects invalid labels while the caller can still see the error. The cluster would only reject them when
 /// the call is sent.
-fn check_labels(call: &Call) -> Result<(), Refusal> {
+fn check_labels(call: &Call) -> Result<(), ProxyError> {
     let labels = &call.params.labels;
     for (name, value) in [("Consumer", stored_consumer(call)), ("Subject", &labels.subject)] {
-        Label::new(value).map_err(|problem| Refusal::invalid(format!("Tollgate-{name}: {problem}")))?;
+        Label::new(value).map_err(|problem| ProxyError::invalid(format!("Tollgate-{name}: {problem}")))?;
     }
     if !labels.key.is_empty() && !call.params.definition.0.keys.contains(&labels.key) {
-        return Err(Refusal::invalid("Tollgate-Key: must be one of the resource's `keys`"));
+        return Err(ProxyError::invalid("Tollgate-Key: must be one of the resource's `keys`"));
     }
     Ok(())
 }
@@ -116,7 +116,7 @@ fn stored_consumer(call: &Call) -> &String {
     call.head.consumer.as_ref().unwrap_or(&call.params.labels.consumer)
 }
 
-fn queue_labels(call: &Call) -> Result<QueueLabels, Refusal> {
+fn queue_labels(call: &Call) -> Result<QueueLabels, ProxyError> {
     let labels = &call.params.labels;
     let priority = PRIORITIES.iter().find(|(_, priority)| *priority == labels.priority);
     Ok(QueueLabels {
@@ -152,10 +152,10 @@ fn partition(call: &Call, batch_plan: Option<&BatchPlan>, hash_key: &Key) -> i64
     hash_key.hash(&values)
 }
 
-async fn read_body(call: &mut Call) -> Result<Bytes, Refusal> {
+async fn read_body(call: &mut Call) -> Result<Bytes, ProxyError> {
     let too_large = || {
         let message = format!("the body of a deferred call must have at most {} MiB", BODY_BYTES_MAX >> 20);
-        Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::TooLarge, message)
+        ProxyError::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::TooLarge, message)
     };
     if call.upload.length > BODY_BYTES_MAX as u64 {
         return Err(too_large());
@@ -169,15 +169,15 @@ async fn read_body(call: &mut Call) -> Result<Bytes, Refusal> {
 }
 
 /// The error for a failed write to the store. The commit may still have succeeded.
-pub fn not_stored(error: Error) -> Refusal {
-    let mut refusal = store_error(error);
-    refusal.message += "; the call may have been stored, so repeat it with the same Idempotency-Key";
-    refusal
+pub fn not_stored(error: Error) -> ProxyError {
+    let mut proxy_error = store_error(error);
+    proxy_error.message += "; the call may have been stored, so repeat it with the same Idempotency-Key";
+    proxy_error
 }
 
 /// The error for a full store. Its status is 429, because HTTP clients retry that status, and a backlog
 /// shrinks by itself.
-pub fn full(bound: CapacityLimit) -> Refusal {
+pub fn full(bound: CapacityLimit) -> ProxyError {
     // Gives "1.5 MiB", but "2 MiB" instead of "2.0 MiB".
     let mebibytes = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)).replace(".0 ", " ");
     let cause = match bound {
@@ -196,7 +196,7 @@ pub fn full(bound: CapacityLimit) -> Refusal {
         CapacityLimit::Disk(bytes) => format!("the store's disk has less than {} free", mebibytes(bytes)),
     };
     let message = format!("the call was not stored, because {cause}");
-    let mut refusal = Refusal::new(StatusCode::TOO_MANY_REQUESTS, Reason::StoreFull, message);
-    refusal.retry_after = Some(FULL_RETRY_AFTER);
-    refusal
+    let mut error = ProxyError::new(StatusCode::TOO_MANY_REQUESTS, Reason::StoreFull, message);
+    error.retry_after = Some(FULL_RETRY_AFTER);
+    error
 }

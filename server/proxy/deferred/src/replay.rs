@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tollgate_proxy::{
-    Proxy, Reason, Refusal,
+    Proxy, ProxyError, Reason,
     toolkit::{
         AccessLogEntry, AttemptResult, BackgroundWait, Call, FailedAttempt, Trace, admit, attempt_once,
     },
@@ -35,7 +35,7 @@ use crate::{
     request,
     response::BufferedResponse,
     retry_policy::{Decision, NextState, RetryPolicy},
-    sent_request::{SentRequest, refusal_outcome},
+    sent_request::{SentRequest, error_outcome},
     store_error,
     upstreams::QueueUpstreams,
 };
@@ -112,8 +112,8 @@ impl Replayer {
     pub async fn replay(&self, LoadedCall { attempt, request }: LoadedCall) -> Progress {
         let mut journal = self.journal(attempt, Vec::new());
         let (decision, outcome, received) = match self.send(request, &mut journal).await {
-            Err(refusal) => {
-                let (decision, outcome) = self.decide_unsent(&refusal, journal.conflict);
+            Err(error) => {
+                let (decision, outcome) = self.decide_unsent(&error, journal.conflict);
                 (decision, outcome, None)
             }
             Ok(sent) => {
@@ -143,10 +143,10 @@ impl Replayer {
     }
 
     /// The next state and the result of a single call that was not sent.
-    fn decide_unsent(&self, refusal: &Refusal, conflict: Option<Conflict>) -> (Decision, Outcome) {
+    fn decide_unsent(&self, error: &ProxyError, conflict: Option<Conflict>) -> (Decision, Outcome) {
         let progress = Progress::Inconclusive;
         match conflict {
-            None => (self.retry_policy().decide_unsent(refusal), refusal_outcome(refusal)),
+            None => (self.retry_policy().decide_unsent(error), error_outcome(error)),
             Some(Conflict::Undecided) => {
                 (Decision { next: NextState::Wait(PAUSE_MIN), progress }, Outcome::default())
             }
@@ -171,7 +171,7 @@ impl Replayer {
         &self,
         stored: Result<LoadedRequest, Error>,
         journal: &mut Journal,
-    ) -> Result<SentRequest<'_>, Refusal> {
+    ) -> Result<SentRequest<'_>, ProxyError> {
         let arrived = Instant::now();
         let (mut call, log_entry) = Box::pin(self.admit(stored)).await?;
         self.history.lock().host = Some(call.instance.origin.authority().clone());
@@ -181,16 +181,16 @@ impl Replayer {
             journal.updated_paths.insert(self.call.id, path);
         }
         // The journal checks again after the wait for a permit.
-        if let Err(refusal) = journal.check_repeats() {
+        if let Err(error) = journal.check_repeats() {
             log_entry.discard();
-            return Err(refusal);
+            return Err(error);
         }
 
         let AttemptResult { answer, failure, redirect_judgement } =
             Box::pin(attempt_once(&mut call, journal)).await;
         let answer = match answer {
             Ok(response) => Ok(BufferedResponse::read(response, &self.deferred).await),
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         };
 
         // Classify the result. An error without a `failure` means that the proxy has not sent the request. A
@@ -198,9 +198,9 @@ impl Replayer {
         let judgement = match (&failure, &answer) {
             (Some(failure), _) => failure.judgement.clone(),
             (None, Ok(received)) => redirect_judgement.unwrap_or_else(|| received.judge(&call)),
-            (None, Err(refusal)) => {
+            (None, Err(error)) => {
                 log_entry.discard();
-                return Err(refusal.clone());
+                return Err(error.clone());
             }
         };
         // Count the request in the queue's statistics only if the attempt has *begun*: the call may be stored
@@ -243,12 +243,12 @@ impl Replayer {
     pub async fn admit(
         &self,
         stored: Result<LoadedRequest, Error>,
-    ) -> Result<(Box<Call>, AccessLogEntry), Refusal> {
+    ) -> Result<(Box<Call>, AccessLogEntry), ProxyError> {
         let LoadedRequest { head, body, token } = stored.map_err(store_error)?;
         let request =
             request::restore(&head, body, token.as_deref()).ok_or_else(|| store_error(Error::Damaged))?;
         let instances = self.proxy.upstreams().of_queue(&self.labels).cloned().ok_or_else(|| {
-            Refusal::new(
+            ProxyError::new(
                 StatusCode::NOT_FOUND,
                 Reason::UnknownUpstream,
                 "the proxy no longer has this upstream",
@@ -269,9 +269,9 @@ impl Replayer {
                 log_entry.admitted(&call);
                 Ok((call, log_entry))
             }
-            Err(refusal) => {
+            Err(error) => {
                 log_entry.discard();
-                Err(refusal)
+                Err(error)
             }
         }
     }

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
 use tollgate_client::Priority;
 use tollgate_net::{headers::text, http_client::full};
 use tollgate_proxy::{
-    Body, Refusal,
+    Body, ProxyError,
     toolkit::{AdmittedRequest, CREDENTIALS, Call},
 };
 use tollgate_store::{Head, Key, QueueLabels};
@@ -42,7 +42,7 @@ impl Deferral {
     pub fn read(
         deferred: Option<&Deferred>,
         admitted: &mut AdmittedRequest,
-    ) -> Result<Option<Box<Deferral>>, Refusal> {
+    ) -> Result<Option<Box<Deferral>>, ProxyError> {
         let request = &admitted.parts;
         let route = &admitted.route.settings;
         let headers = &request.headers;
@@ -51,10 +51,10 @@ impl Deferral {
         let is_deferred = header_flag(headers, "Tollgate-Defer")?.or(route.defer) == Some(true);
         if !is_deferred {
             if callback.is_some() {
-                return Err(Refusal::invalid("Tollgate-Callback: needs `Tollgate-Defer: true`"));
+                return Err(ProxyError::invalid("Tollgate-Callback: needs `Tollgate-Defer: true`"));
             }
             if merge_header == Some(true) {
-                return Err(Refusal::invalid("Tollgate-Merge: needs `Tollgate-Defer: true`"));
+                return Err(ProxyError::invalid("Tollgate-Merge: needs `Tollgate-Defer: true`"));
             }
             return Ok(None);
         }
@@ -137,22 +137,22 @@ impl Deferral {
 }
 
 /// Checks that a callback URL is allowed.
-fn check_callback(deferred: &Deferred, url: &str) -> Result<CallbackUrl, Refusal> {
+fn check_callback(deferred: &Deferred, url: &str) -> Result<CallbackUrl, ProxyError> {
     let found = match &deferred.callbacks {
         Some(callbacks) => callbacks.find(url),
         None => Err("the proxy has no --callback-prefix"),
     };
     let (receiver, uri) =
-        found.map_err(|problem| Refusal::invalid(format!("Tollgate-Callback: {problem}")))?;
+        found.map_err(|problem| ProxyError::invalid(format!("Tollgate-Callback: {problem}")))?;
     Ok(CallbackUrl { url: url.to_owned(), server: receiver.server.clone(), path: uri.path().to_owned() })
 }
 
-fn read_order(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
+fn read_order(headers: &HeaderMap) -> Result<Option<String>, ProxyError> {
     let order = short_header(headers, "Tollgate-Order")?;
     // Reject words like `false`. They would be read as the name of an ordered group, so
     // `Tollgate-Order: false` would order the calls.
     if order.as_ref().is_some_and(|name| BOOLEAN_WORDS.iter().any(|word| name.eq_ignore_ascii_case(word))) {
-        return Err(Refusal::invalid(
+        return Err(ProxyError::invalid(
             "Tollgate-Order: must be `path`, `none`, or a name such as `contact-4711`",
         ));
     }
@@ -213,19 +213,21 @@ fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 }
 
 /// Like [`header_text`], for a value in any encoding. Refuses a long value.
-fn short_header(headers: &HeaderMap, name: &str) -> Result<Option<String>, Refusal> {
+fn short_header(headers: &HeaderMap, name: &str) -> Result<Option<String>, ProxyError> {
     match headers.get(name).map(|value| value.as_bytes().trim_ascii()) {
         None | Some([]) => Ok(None),
         Some(value) if value.len() <= SHORT_HEADER_BYTES_MAX => Ok(Some(as_text(value))),
-        Some(_) => Err(Refusal::invalid(format!("{name}: must have at most {SHORT_HEADER_BYTES_MAX} bytes"))),
+        Some(_) => {
+            Err(ProxyError::invalid(format!("{name}: must have at most {SHORT_HEADER_BYTES_MAX} bytes")))
+        }
     }
 }
 
-fn header_flag(headers: &HeaderMap, name: &str) -> Result<Option<bool>, Refusal> {
+fn header_flag(headers: &HeaderMap, name: &str) -> Result<Option<bool>, ProxyError> {
     let Some(word) = header_text(headers, name) else { return Ok(None) };
     match word.to_ascii_lowercase().as_str() {
         "true" | "yes" | "1" => Ok(Some(true)),
         "false" | "no" | "0" => Ok(Some(false)),
-        _ => Err(Refusal::invalid(format!("{name}: must be true or false"))),
+        _ => Err(ProxyError::invalid(format!("{name}: must be true or false"))),
     }
 }

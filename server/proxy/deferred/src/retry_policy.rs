@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use tollgate_client::Retries;
 use tollgate_client::v1::Retry;
 use tollgate_proxy::{
-    Reason, Refusal,
-    toolkit::{Call, Failure},
+    ProxyError, Reason,
+    toolkit::{AttemptFailure, Call},
 };
 use tollgate_runtime::clock::BootInstant;
 use tollgate_store::{CallId, FinalState, Pause, QueueId, QueueLabels, ReadyCall, State, Store};
@@ -99,9 +99,9 @@ pub struct ClassifiedAttempt<'a> {
     pub call: &'a Call,
     pub judgement: &'a Judgement,
     /// Gives the backoff. `None` after a success, or if only the end of the response has shown a failure.
-    pub failure: Option<&'a Failure>,
+    pub failure: Option<&'a AttemptFailure>,
     /// The vendor's status, or the proxy's error if there was no response.
-    pub answer: Result<u16, &'a Refusal>,
+    pub answer: Result<u16, &'a ProxyError>,
 }
 
 impl Decision {
@@ -177,19 +177,19 @@ impl ClassifiedAttempt<'_> {
 
 impl RetryPolicy<'_> {
     /// Decides the next state of a call that the proxy has not sent.
-    pub fn decide_unsent(&self, refusal: &Refusal) -> Decision {
+    pub fn decide_unsent(&self, error: &ProxyError) -> Decision {
         let was_stored_with_token = !self.labels.team.is_empty();
-        let own_delay = refusal.retry_after.unwrap_or(OWN_DELAY_MAX).min(OWN_DELAY_MAX);
-        match refusal.reason {
+        let own_delay = error.retry_after.unwrap_or(OWN_DELAY_MAX).min(OWN_DELAY_MAX);
+        match error.reason {
             // In the first three cases, other calls of the queue can still get permits, so the queue does not
             // pause.
-            _ if refusal.concerns_only_this_call => {
-                Decision::retry(refusal.retry_after.unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
+            _ if error.concerns_only_this_call => {
+                Decision::retry(error.retry_after.unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
             }
-            _ if self.is_overflow_queue && refusal.concerns_some_calls => Decision::retry(own_delay),
-            _ if refusal.is_endpoint_held => Decision {
+            _ if self.is_overflow_queue && error.concerns_some_calls => Decision::retry(own_delay),
+            _ if error.is_endpoint_held => Decision {
                 next: NextState::Wait(own_delay.min(recheck_delay(self.waiting_calls))),
-                progress: Progress::Skipped(self.pause_after_refusal(refusal)),
+                progress: Progress::Skipped(self.pause_after_error(error)),
             },
             // Pause instead of failing the call, because the team can resume the queue with another Tollgate
             // token.
@@ -197,17 +197,17 @@ impl RetryPolicy<'_> {
                 let detail = "their token was revoked or has expired; run `tollgate calls resume` with a valid token of the team";
                 Decision::requeue(Progress::Paused(Pause {
                     detail: detail.to_owned(),
-                    ..self.pause_after_refusal(refusal)
+                    ..self.pause_after_error(error)
                 }))
             }
             // These errors are in the stored call itself, so every further attempt would fail too.
             Reason::MisplacedToken | Reason::Damaged => Decision::finish(FinalState::Failed),
-            Reason::InvalidRequest if refusal.is_too_costly => Decision::finish(FinalState::Failed),
+            Reason::InvalidRequest if error.is_too_costly => Decision::finish(FinalState::Failed),
             // The proxy has accepted the call, so a route or a definition is wrong, and can be repaired.
             Reason::InvalidRequest => {
                 let fault =
-                    Refusal::misconfigured(format!("{} cannot be sent: {}", self.call.id, refusal.message));
-                let pause = self.pause_after_refusal(&fault);
+                    ProxyError::misconfigured(format!("{} cannot be sent: {}", self.call.id, error.message));
+                let pause = self.pause_after_error(&fault);
                 let delay = self.history.lock().unsendable_calls.record(self.call.id, Instant::now());
                 Decision { next: NextState::SetAside(delay), progress: Progress::Skipped(pause) }
             }
@@ -215,7 +215,7 @@ impl RetryPolicy<'_> {
             // waited.
             Reason::ShuttingDown | Reason::WrongState => Decision::requeue(Progress::Inconclusive),
             // Any other cause, such as a limit or an unavailable cluster, also stops the queue's other calls.
-            _ => Decision::requeue(Progress::Paused(self.pause_after_refusal(refusal))),
+            _ => Decision::requeue(Progress::Paused(self.pause_after_error(error))),
         }
     }
 
@@ -346,7 +346,7 @@ impl RetryPolicy<'_> {
     pub fn pause_after_attempt(&self, classified: &ClassifiedAttempt<'_>) -> Pause {
         let status = match classified.answer {
             Ok(status) => status,
-            Err(refusal) => return self.pause_after_refusal(refusal),
+            Err(error) => return self.pause_after_error(error),
         };
         let (reason, problem, hint) = match classified.judgement.verdict.cause {
             Cause::Credential => (
@@ -366,17 +366,17 @@ impl RetryPolicy<'_> {
     }
 
     /// The pause of the queue after the proxy has refused to send a call.
-    pub fn pause_after_refusal(&self, refusal: &Refusal) -> Pause {
-        let next_permit_in = if refusal.reason == Reason::RateLimited { refusal.retry_after } else { None };
+    pub fn pause_after_error(&self, error: &ProxyError) -> Pause {
+        let next_permit_in = if error.reason == Reason::RateLimited { error.retry_after } else { None };
         let lasts = match next_permit_in {
             Some(wait) => wait.saturating_sub(RESUME_BEFORE_PERMIT).clamp(PAUSE_MIN, PAUSE_MAX),
             // Asking the cluster costs the vendor nothing, so the queue notices soon when these causes end.
-            None if matches!(refusal.reason, Reason::Paused | Reason::ClusterUnavailable) => {
+            None if matches!(error.reason, Reason::Paused | Reason::ClusterUnavailable) => {
                 self.pause_length().min(CLUSTER_PAUSE_MAX)
             }
             None => self.pause_length(),
         };
-        Pause { problem: refusal.reason.code(), detail: refusal.message.clone(), lasts, next_permit_in }
+        Pause { problem: error.reason.code(), detail: error.message.clone(), lasts, next_permit_in }
     }
 
     /// A failed read loses nothing, so it probes an outage four times as often.

@@ -6,8 +6,8 @@ use http::Response;
 use tokio::time::Instant;
 use tollgate_net::http_client::full;
 use tollgate_proxy::{
-    Refusal,
-    toolkit::{AccessLogEntry, Call, Failure, conclude},
+    ProxyError,
+    toolkit::{AccessLogEntry, AttemptFailure, Call, conclude},
 };
 use tollgate_store::Outcome;
 use tollgate_vendors::verdict::{Judgement, Verdict, lookup_warning, warning as error_excerpt};
@@ -21,10 +21,10 @@ pub struct SentRequest<'d> {
     pub log_entry: AccessLogEntry,
     pub arrived: Instant,
     /// The details of a failed attempt, including the cluster's advice on a retry.
-    pub failure: Option<Box<Failure>>,
+    pub failure: Option<Box<AttemptFailure>>,
     pub judgement: Judgement,
     /// The vendor's response, or the proxy's error if there was none.
-    pub answer: Result<BufferedResponse<'d>, Refusal>,
+    pub answer: Result<BufferedResponse<'d>, ProxyError>,
 }
 
 impl<'d> SentRequest<'d> {
@@ -59,7 +59,7 @@ impl<'d> SentRequest<'d> {
         // The log and the metrics need no body.
         let without_body = match &answer {
             Ok(received) => Ok(Response::from_parts(received.head.clone(), full(Bytes::new()))),
-            Err(refusal) => Err(refusal.clone()),
+            Err(error) => Err(error.clone()),
         };
         // `conclude` updates the health check, the metrics and the access log, as for a call that was not
         // deferred.
@@ -71,7 +71,7 @@ impl<'d> SentRequest<'d> {
                 received.head = response.into_parts().0;
                 (Outcome { warning, ..received.outcome(&judgement) }, Some(received))
             }
-            Err(refusal) => (refusal_outcome(&refusal), None),
+            Err(error) => (error_outcome(&error), None),
         }
     }
 
@@ -94,10 +94,6 @@ impl<'d> SentRequest<'d> {
     }
 }
 
-pub fn refusal_outcome(refusal: &Refusal) -> Outcome {
-    Outcome {
-        reason: refusal.reason.code().to_owned(),
-        message: refusal.message.clone(),
-        ..Outcome::default()
-    }
+pub fn error_outcome(error: &ProxyError) -> Outcome {
+    Outcome { reason: error.reason.code().to_owned(), message: error.message.clone(), ..Outcome::default() }
 }

@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 use tollgate_net::{accept::RemotePeer, exposition::Exposition, ports::Services, traces::Traces};
-use tollgate_proxy::{ListenPort, Proxy, Reason, Refusal};
+use tollgate_proxy::{ListenPort, Proxy, ProxyError, Reason};
 use tonic::body::Body;
 use tower::service_fn;
 
@@ -34,14 +34,14 @@ impl Calls {
     }
 
     /// Rejects a request that may come from a web page of another site, unless the proxy requires tokens.
-    fn admit(&self, request: &Request<Body>) -> Result<(), Refusal> {
+    fn admit(&self, request: &Request<Body>) -> Result<(), ProxyError> {
         let Some(allowed_hosts) = &self.allowed_hosts else { return Ok(()) };
         let is_own = |name: &str| {
             allowed_hosts.iter().any(|own| own.eq_ignore_ascii_case(name))
                 || self.proxy.upstreams().has_host(name)
         };
-        match web_pages::refusal(request, is_own) {
-            Some(problem) => Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, problem)),
+        match web_pages::forbidden(request, is_own) {
+            Some(problem) => Err(ProxyError::new(StatusCode::FORBIDDEN, Reason::NotPermitted, problem)),
             None => Ok(()),
         }
     }
@@ -121,9 +121,9 @@ async fn health(State(state): State<Arc<Monitoring>>, headers: HeaderMap) -> (St
 async fn metrics(State(state): State<Arc<Monitoring>>, headers: HeaderMap) -> axum::response::Response {
     let format = Exposition::wanted(&headers);
     if state.needs_token
-        && let Err(refusal) = state.proxy.admit_reader(headers).await
+        && let Err(error) = state.proxy.admit_reader(headers).await
     {
-        let http_response = refusal.into_response();
+        let http_response = error.into_response();
         return IntoResponse::into_response(http_response);
     }
     state.proxy.update_metrics();

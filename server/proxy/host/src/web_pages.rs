@@ -4,11 +4,11 @@
 use std::net::IpAddr;
 
 use http::Request;
-use tollgate_net::browser::{self, CROSS_SITE, Refusal, host, is_browser, without_port};
+use tollgate_net::browser::{self, CROSS_SITE, ForbiddenRequest, host, is_browser, without_port};
 
 /// Returns an error message if the request may come from a web page of another site. `is_allowed` accepts the
 /// allowed host names.
-pub fn refusal<B>(request: &Request<B>, is_allowed: impl Fn(&str) -> bool) -> Option<String> {
+pub fn forbidden<B>(request: &Request<B>, is_allowed: impl Fn(&str) -> bool) -> Option<String> {
     let headers = request.headers();
     let host = host(request.uri(), headers);
     // In `Sec-Fetch-Site`, a browser says where the request comes from. Even `same-site` is a foreign page,
@@ -24,14 +24,14 @@ pub fn refusal<B>(request: &Request<B>, is_allowed: impl Fn(&str) -> bool) -> Op
     }
 
     // Check the `Host` and `Origin` headers, as a cluster node does. If they pass, `?` allows the request.
-    match browser::refusal(request.method(), host, headers, is_allowed)? {
-        Refusal::UnknownHost(name) => {
+    match browser::forbidden(request.method(), host, headers, is_allowed)? {
+        ForbiddenRequest::UnknownHost(name) => {
             Some(format!("`{name}` is not an allowed host name: add it with --allowed-host"))
         }
         // A page of another site can send this header only after a CORS preflight request, which lacks the
         // header and is refused. So the `Origin` is a program's, and is meant for the vendor.
-        Refusal::CrossSite if headers.contains_key("tollgate-base-path") => None,
-        Refusal::CrossSite => {
+        ForbiddenRequest::CrossSite if headers.contains_key("tollgate-base-path") => None,
+        ForbiddenRequest::CrossSite => {
             Some(format!("{CROSS_SITE}; start a program that must send `Origin` with `tollgate run`"))
         }
     }

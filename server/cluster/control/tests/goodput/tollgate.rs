@@ -210,7 +210,7 @@ impl Gateway for Tollgate {
         let call_id = (call.tries > 0).then_some(CallId(call.request.record));
         let acquire = Acquire { endpoint, call_id, priority: call.priority, ..Acquire::new(resource_name()) };
         let max_wait = nanos(call.started_at + CALL_WAIT_MAX - now);
-        let refusal = self.limiter.refusal(queue_time(now).stamp, &acquire);
+        let refusal = self.limiter.denial_or_error(queue_time(now).stamp, &acquire);
         self.tries_by_worker.entry(call.worker).or_default().is_probe = self.method == "GET"
             && self.limiter.log_version() >= LogVersion::READS_PROBE_SOON
             && matches!(&refusal, Some(Ok(CommandOutcome::Denied(denial))) if matches!(denial.reason, DenialReason::CircuitOpen { .. }));

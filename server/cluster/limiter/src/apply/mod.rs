@@ -13,7 +13,7 @@
 //! 6. `headroom.rs` chooses the key with the most room.
 //! 7. `grant.rs` debits the limits.
 //!
-//! The leader's denial without a log write ([`Limiter::refuse`]) runs the same code up to the debit, so the
+//! The leader's denial without a log write ([`Limiter::precheck`]) runs the same code up to the debit, so the
 //! two can never disagree. So do the queries of the waiting queue (`waiting/`).
 //!
 //! After the call, `permits/` releases the permit, and `feedback/` applies the vendor's response. `legacy/`
@@ -255,13 +255,13 @@ impl Limiter {
     ///
     /// Never call this for a retried request, or before the leader has applied a log entry of its own term.
     /// In both cases, an entry that is not applied yet could change the answer.
-    pub fn refuse(&self, stamp: Stamp, command: &Command) -> Option<CommandResult> {
+    pub fn precheck(&self, stamp: Stamp, command: &Command) -> Option<CommandResult> {
         let now = self.now.max(stamp);
         match command {
             // The range selects the resources to try: 0 is the request's own, and 1 its first alternative.
-            Command::Acquire(acquire) => self.refuse_acquire(acquire, acquire.choices(), now),
+            Command::Acquire(acquire) => self.precheck_acquire(acquire, acquire.choices(), now),
             Command::AcquireFrom { acquire, alternative } => {
-                self.refuse_acquire(acquire, *alternative..=*alternative, now)
+                self.precheck_acquire(acquire, *alternative..=*alternative, now)
             }
             _ => None,
         }

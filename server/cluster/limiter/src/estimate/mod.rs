@@ -145,7 +145,7 @@ impl Limiter {
         let call = single_request(step, &work.consumer, subject);
         let amounts = call.amounts.iter().map(|(dimension, amount)| (dimension.clone(), (*amount).min(1)));
         let smallest_call = Acquire { cost: 1, amounts: amounts.collect(), ..call.clone() };
-        let error_of = |call: Acquire| self.refuse(now, &Command::from(call)).and_then(Result::err);
+        let error_of = |call: Acquire| self.precheck(now, &Command::from(call)).and_then(Result::err);
         match (error_of(smallest_call), error_of(call)) {
             (_, None) => Ok(None),
             // Even the smallest call is invalid, so the step itself is wrong.

@@ -149,7 +149,7 @@ impl<'a> Simulation<'a> {
 
     fn is_chunk_invalid(&self, group: &CallGroup) -> bool {
         let request = Command::from(group.as_one_request(group.chunk_size));
-        matches!(self.scaled_limiter.refuse(self.now, &request), Some(Err(CommandError::Invalid(_))))
+        matches!(self.scaled_limiter.precheck(self.now, &request), Some(Err(CommandError::Invalid(_))))
     }
 
     /// Finds the slots that the calls need: one pool of slots for each concurrency limit that applies.

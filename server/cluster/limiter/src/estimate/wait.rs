@@ -145,7 +145,7 @@ impl Simulation<'_> {
             |pool: &usize| self.pools[*pool].earliest(slots, group.call_duration, now) == Some(now);
         // `refuse` is a dry run, which returns `None` if the request would be granted.
         group.pools.iter().all(has_free_slots)
-            && self.scaled_limiter.refuse(self.now, &Command::from(group.as_one_request(calls))).is_none()
+            && self.scaled_limiter.precheck(self.now, &Command::from(group.as_one_request(calls))).is_none()
     }
 
     fn is_sliding_window(&self, wait: &Wait) -> bool {
@@ -157,7 +157,7 @@ impl Simulation<'_> {
     /// How long after `at` the simulated limiter would grant the request, ignoring slots. `refuse` is a dry
     /// run that returns the denial or error, or `None` if the request would be granted.
     fn wait_for_limits(&self, acquire: &Command, at: Stamp) -> Result<Wait, Impossible> {
-        match self.scaled_limiter.refuse(at, acquire) {
+        match self.scaled_limiter.precheck(at, acquire) {
             Some(Ok(CommandOutcome::Denied(denial))) => match denial.retry_after {
                 Some(span) => Ok(Wait { span: span.max(Nanos(1)), bottleneck: Bottleneck::of(&denial) }),
                 None => Err(self.explain_endless_denial(&denial)),

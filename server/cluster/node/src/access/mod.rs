@@ -35,7 +35,7 @@ use crate::{
     bearer::{Bearer, as_node},
     expiry::ExpiryWatch,
     router::Router,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Minimum length of the administrator's secret. The operator chooses this secret, so it could otherwise be
@@ -168,7 +168,7 @@ impl Access {
         &self,
         headers: &HeaderMap,
         remote_peer: Option<&RemotePeer>,
-    ) -> Result<Principal, Failure> {
+    ) -> Result<Principal, ApiError> {
         if let Some(caller) = self.identify_locally(headers, remote_peer) {
             return Ok(caller);
         }
@@ -182,7 +182,7 @@ impl Access {
         }
 
         self.refused.inc();
-        Err(Failure::unauthenticated(self.refusal_message(has_credential)))
+        Err(ApiError::unauthenticated(self.refusal_message(has_credential)))
     }
 
     /// Explains to the caller why its request is not authenticated.

@@ -13,7 +13,7 @@ use tollgate_proto::v1;
 use tollgate_replica::call::{ReplicaError, Reply};
 
 use super::decision;
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Parses the request's coalesce key, if it has one.
 pub fn coalesce_key(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Option<CoalesceKey> {
@@ -91,9 +91,9 @@ pub fn shared(result: SharedResult, waited: Nanos) -> v1::SharedResult {
 /// Builds the `InvalidateResults` response, which says how many stored results of vendor calls were dropped.
 pub fn invalidate_response(
     reply: Result<Reply, ReplicaError>,
-) -> Result<v1::InvalidateResultsResponse, Failure> {
+) -> Result<v1::InvalidateResultsResponse, ApiError> {
     match decision::outcome(reply)? {
         CommandOutcome::Invalidated(invalidated) => Ok(v1::InvalidateResultsResponse { invalidated }),
-        other => Err(Failure::mismatch(&other)),
+        other => Err(ApiError::mismatch(&other)),
     }
 }

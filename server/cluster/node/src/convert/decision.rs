@@ -9,7 +9,7 @@ use tollgate_proto::v1;
 use tollgate_replica::call::{Call, FullQueue, ReplicaError, Reply};
 
 use super::{coalesce::shared, permit::permit_id};
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Returns the error for a queued permit request that is cancelled because the node shuts down.
 ///
@@ -40,7 +40,7 @@ pub fn acquire_response(
     log_version: LogVersion,
     feedback_headers: &[String],
     reply: Result<Reply, ReplicaError>,
-) -> Result<v1::AcquirePermitResponse, Failure> {
+) -> Result<v1::AcquirePermitResponse, ApiError> {
     use v1::acquire_permit_response::Decision;
     let (result, waited) = result_and_wait(reply?)?;
     let wire_waited = Some(duration(waited));
@@ -54,17 +54,17 @@ pub fn acquire_response(
             Decision::Denied(v1::DeniedPermit { resource, waited: wire_waited, ..denial_to_wire(denial) })
         }
         Ok(CommandOutcome::Shared(call_result)) => Decision::Result(shared(call_result, waited)),
-        Ok(other) => return Err(Failure::mismatch(&other)),
+        Ok(other) => return Err(ApiError::mismatch(&other)),
         Err(rejection) => return Err(rejection.into()),
     };
     Ok(v1::AcquirePermitResponse { decision: Some(decision) })
 }
 
 /// Builds the `RenewPermit` response, which contains the new lease.
-pub fn renew_response(reply: Result<Reply, ReplicaError>) -> Result<v1::RenewPermitResponse, Failure> {
+pub fn renew_response(reply: Result<Reply, ReplicaError>) -> Result<v1::RenewPermitResponse, ApiError> {
     match outcome(reply)? {
         CommandOutcome::Renewed(lease) => Ok(v1::RenewPermitResponse { lease: Some(duration(lease)) }),
-        other => Err(Failure::mismatch(&other)),
+        other => Err(ApiError::mismatch(&other)),
     }
 }
 
@@ -73,13 +73,13 @@ pub fn renew_response(reply: Result<Reply, ReplicaError>) -> Result<v1::RenewPer
 pub fn release_response(
     reply: Result<Reply, ReplicaError>,
     interpretation: impl FnOnce() -> Option<v1::ReportFeedbackResponse>,
-) -> Result<v1::ReleasePermitResponse, Failure> {
+) -> Result<v1::ReleasePermitResponse, ApiError> {
     match outcome(reply)? {
         CommandOutcome::Released(held_for, retries) => Ok(v1::ReleasePermitResponse {
             held_for: Some(duration(held_for)),
             understood: apply_retry_budget(interpretation(), retries),
         }),
-        other => Err(Failure::mismatch(&other)),
+        other => Err(ApiError::mismatch(&other)),
     }
 }
 
@@ -100,16 +100,16 @@ pub fn apply_retry_budget(
 }
 
 /// Extracts the result of a command from a reply.
-pub fn outcome(reply: Result<Reply, ReplicaError>) -> Result<CommandOutcome, Failure> {
+pub fn outcome(reply: Result<Reply, ReplicaError>) -> Result<CommandOutcome, ApiError> {
     let (result, _) = result_and_wait(reply?)?;
     Ok((*result)?)
 }
 
 /// Extracts the command's result, and how long the request waited in the queue.
-fn result_and_wait(reply: Reply) -> Result<(Box<CommandResult>, Nanos), Failure> {
+fn result_and_wait(reply: Reply) -> Result<(Box<CommandResult>, Nanos), ApiError> {
     match reply {
         Reply::Command { result, waited } => Ok((result, waited)),
-        other => Err(Failure::mismatch(&other)),
+        other => Err(ApiError::mismatch(&other)),
     }
 }
 

@@ -9,7 +9,7 @@ use tollgate_vendors::{
 };
 
 use super::permit::{outcome, parse_id};
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Checks that the client reported an HTTP status or an outcome, and that a vendor named in the feedback has
 /// a preset. The content of the vendor's response is never a reason to reject feedback: see
@@ -45,7 +45,7 @@ pub fn is_valid(feedback: &v1::VendorFeedback, presets: &Presets) -> bool {
 pub fn report(
     request: &v1::ReportFeedbackRequest,
     context: &FeedbackContext<'_>,
-) -> Result<(Report, Option<v1::ReportFeedbackResponse>), Failure> {
+) -> Result<(Report, Option<v1::ReportFeedbackResponse>), ApiError> {
     let mut fields = Fields::default();
     let resource = fields.name("resource", ResourceName::new(&visible(&request.resource)));
     let key = fields.name("key", Label::new(&visible(&request.key)));
@@ -67,7 +67,7 @@ pub fn report(
     let (Some(resource), Some(key), Some(operation), Some(consumer), Some(subject), Some(endpoint)) =
         (resource, key, operation, consumer, subject, endpoint)
     else {
-        return fields.finish(None).map_err(Failure::from);
+        return fields.finish(None).map_err(ApiError::from);
     };
     fields.finish(Some(()))?;
 

@@ -14,7 +14,7 @@ use super::{
     acquire::{amounts, lease},
     coalesce, feedback,
 };
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// The number of the Raft group, which is part of every permit id. A cluster has only one group today, but
 /// the number keeps ids unique if it is ever split into several.
@@ -33,7 +33,7 @@ pub fn permit_id(permit: PermitId) -> String {
 }
 
 /// Parses a permit id. A malformed id gets the same error as a permit that was never granted.
-pub fn parse_id(text: &str) -> Result<PermitId, Failure> {
+pub fn parse_id(text: &str) -> Result<PermitId, ApiError> {
     if text.is_empty() {
         return Err(Invalid::field("permit_id", "is required").into());
     }
@@ -42,11 +42,11 @@ pub fn parse_id(text: &str) -> Result<PermitId, Failure> {
     // Only the exact text that `permit_id` produces is accepted: no upper case, no sign, no leading zeros.
     permit
         .filter(|permit| permit_id(*permit) == text)
-        .ok_or_else(|| Failure::from(CommandError::PermitNotFound).with_missing_name(text))
+        .ok_or_else(|| ApiError::from(CommandError::PermitNotFound).with_missing_name(text))
 }
 
 /// Parses and validates a `RenewPermit` request.
-pub fn renew(request: &v1::RenewPermitRequest) -> Result<Call, Failure> {
+pub fn renew(request: &v1::RenewPermitRequest) -> Result<Call, ApiError> {
     let mut fields = Fields::default();
     let lease = lease(&mut fields, request.lease);
     fields.finish(Some(()))?;
@@ -59,7 +59,7 @@ pub fn renew(request: &v1::RenewPermitRequest) -> Result<Call, Failure> {
 pub fn release(
     request: v1::ReleasePermitRequest,
     context: &FeedbackContext<'_>,
-) -> Result<(Call, Option<v1::ReportFeedbackResponse>), Failure> {
+) -> Result<(Call, Option<v1::ReportFeedbackResponse>), ApiError> {
     let mut fields = Fields::default();
     let stated_outcome = release_outcome(&mut fields, &request);
     let cost = request.cost.map(|cost| fields.within("cost", cost, 0..=MAX_AMOUNT));

@@ -22,7 +22,7 @@ use crate::{
     convert::{acquire::AcquireParser, coalesce, permit::parse_id, session::session},
     node::Node,
     router::RoutedCall,
-    status::Failure,
+    status::ApiError,
     traces::TracedCalls,
 };
 
@@ -33,7 +33,7 @@ pub(super) async fn acquire_all(
     requests: Vec<v1::AcquirePermitRequest>,
     metadata: &MetadataMap,
     timeout: Duration,
-) -> Result<v1::AcquirePermitsResponse, Failure> {
+) -> Result<v1::AcquirePermitsResponse, ApiError> {
     check_count("requests", requests.len())?;
     let earlier_attempts = previous_attempts(metadata);
     let mut traced = TracedCalls::new(&node.traces, metadata.as_ref());
@@ -82,7 +82,7 @@ async fn collect_decisions(batch: &mut Batch, traced: &mut TracedCalls, unsent: 
                 Ok(answers) => answers,
                 Err(_elapsed) => {
                     cancel_waiting_at = None;
-                    Some(batch.cancel_waiting(|_| Failure::others_were_granted()))
+                    Some(batch.cancel_waiting(|_| ApiError::others_were_granted()))
                 }
             },
             None => batch.next().await,
@@ -103,11 +103,11 @@ async fn collect_decisions(batch: &mut Batch, traced: &mut TracedCalls, unsent: 
 
 /// Builds the response once every request has a decision.
 fn build_response(
-    decisions: Vec<Option<Result<Answer, Failure>>>,
-) -> Result<v1::AcquirePermitsResponse, Failure> {
+    decisions: Vec<Option<Result<Answer, ApiError>>>,
+) -> Result<v1::AcquirePermitsResponse, ApiError> {
     let decisions: Vec<_> =
         decisions.into_iter().map(|decision| decision.expect("a batch answers all of its calls")).collect();
-    if decisions.iter().all(|decision| decision.as_ref().is_err_and(Failure::is_no_leader)) {
+    if decisions.iter().all(|decision| decision.as_ref().is_err_and(ApiError::is_no_leader)) {
         // Every request of the batch failed because there is no leader, so fail the whole RPC, as
         // `AcquirePermit` would.
         return Err(ReplicaError::NoLeader.into());
@@ -123,7 +123,7 @@ fn parse_request(
     parser: &mut AcquireParser,
     request: v1::AcquirePermitRequest,
     timeout: Duration,
-) -> Result<Call, Failure> {
+) -> Result<Call, ApiError> {
     coalesce::check_in_batch(&request)?;
     route_finder.parse_request(node, parser, request, timeout)
 }
@@ -133,7 +133,7 @@ fn parse_request(
 struct UnsentDecisions<'a> {
     node: &'a Node,
     /// One entry for each request, in order. `None` until the request is decided.
-    decisions: Vec<Option<Result<Answer, Failure>>>,
+    decisions: Vec<Option<Result<Answer, ApiError>>>,
 }
 
 impl Drop for UnsentDecisions<'_> {
@@ -169,11 +169,11 @@ fn usable_for(answer: &Answer) -> Option<Duration> {
     spans.filter_map(|span| Duration::try_from(span).ok()).min()
 }
 
-fn decision_to_wire(decision: Result<Answer, Failure>) -> v1::AcquirePermitResult {
+fn decision_to_wire(decision: Result<Answer, ApiError>) -> v1::AcquirePermitResult {
     use v1::acquire_permit_result::Result::{Error, Response};
     let result = match decision {
         Ok(Answer::Acquired(response)) => Response(response),
-        Ok(other) => Error(Failure::mismatch(&other).into_call_error()),
+        Ok(other) => Error(ApiError::mismatch(&other).into_call_error()),
         Err(failure) => Error(failure.into_call_error()),
     };
     v1::AcquirePermitResult { result: Some(result) }

@@ -20,7 +20,7 @@ use crate::{
     bearer::{self, Rights},
     convert::decision,
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 const BUSY: ReplicaError = ReplicaError::Overloaded { retry_after: Nanos::from_millis(200) };
@@ -65,7 +65,7 @@ impl Backups {
     /// against the tokens in the exported state, because there may be no leader to check it.
     ///
     /// With `no_quorum`, exports what this node has, without asking the leader whether that is complete.
-    async fn export(&self, no_quorum: bool, timeout: Duration) -> Result<Pieces, Failure> {
+    async fn export(&self, no_quorum: bool, timeout: Duration) -> Result<Pieces, ApiError> {
         let rights = bearer::rights();
         if !rights.administers_everything() {
             let permission = Permission::Administration;
@@ -108,7 +108,7 @@ impl Backups {
         &self,
         request: v1::RestoreBackupRequest,
         timeout: Duration,
-    ) -> Result<v1::RestoreBackupResponse, Failure> {
+    ) -> Result<v1::RestoreBackupResponse, ApiError> {
         let command = Command::Restore(Box::new(parse_piece(request)?));
         match decision::outcome(self.node.router.call(command.into(), timeout).await)? {
             CommandOutcome::Restoring(None) => Ok(v1::RestoreBackupResponse { restored: None }),
@@ -116,7 +116,7 @@ impl Backups {
                 info!(resources = restored.resources, tokens = restored.tokens, "backup restored");
                 Ok(v1::RestoreBackupResponse { restored: Some(to_wire(&restored)) })
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     convert::{decision, permit::permit_id},
     node::Node,
     router::{RoutedBatch, RoutedCall},
-    status::Failure,
+    status::ApiError,
 };
 
 /// The response to one call of a batch.
@@ -33,7 +33,7 @@ pub struct BatchResponse {
     /// Whether the call was allowed to wait in the queue.
     pub may_wait: bool,
     /// The result of the call.
-    pub answer: Result<Answer, Failure>,
+    pub answer: Result<Answer, ApiError>,
 }
 
 /// A stream of the responses to a batch of calls, in the order of their decisions. Dropping it cancels the
@@ -75,7 +75,7 @@ impl Batch {
 
     /// Cancels the batch's permit requests that are allowed to wait in the queue. `failure_for` builds the
     /// error for each of them.
-    pub fn cancel_waiting(&mut self, failure_for: impl Fn(&Call) -> Failure) -> Vec<BatchResponse> {
+    pub fn cancel_waiting(&mut self, failure_for: impl Fn(&Call) -> ApiError) -> Vec<BatchResponse> {
         let mut answers = Vec::new();
         for (routed, _) in self.routed.cancel_waiting() {
             answers.push(BatchResponse {
@@ -104,7 +104,7 @@ impl Batch {
                 .map(Answer::Released)
                 .map_err(|failure| failure.with_missing_name(&permit_id(release.permit)))
             }
-            other => Err(Failure::mismatch(other)),
+            other => Err(ApiError::mismatch(other)),
         };
         BatchResponse { id: routed.id, may_wait: routed.may_wait(), answer }
     }

@@ -15,7 +15,7 @@ use super::rpc::{finish_rpc, timeout};
 use crate::{
     convert::{cache, coalesce, decision},
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Implements `CacheService`.
@@ -62,7 +62,7 @@ impl Cache {
         &self,
         request: &v1::CheckCacheRequest,
         timeout: Duration,
-    ) -> Result<v1::CheckCacheResponse, Failure> {
+    ) -> Result<v1::CheckCacheResponse, ApiError> {
         let query = cache::query(request)?;
         let deadline = Deadline::after(timeout);
         let mut status = self.status(query.clone(), timeout).await?;
@@ -89,7 +89,7 @@ impl Cache {
         &self,
         request: &v1::ReportWriteRequest,
         timeout: Duration,
-    ) -> Result<v1::ReportWriteResponse, Failure> {
+    ) -> Result<v1::ReportWriteResponse, ApiError> {
         let report = cache::write_report(request)?;
         let deadline = Deadline::after(timeout);
         // Without a key, the query is about the resource as a whole.
@@ -107,7 +107,7 @@ impl Cache {
             CommandOutcome::WriteReported(invalidated, versions) => (invalidated, versions),
             // Before log version 5, the reply contains no cache versions.
             CommandOutcome::Invalidated(invalidated) => (invalidated, WriteVersions::default()),
-            other => return Err(Failure::mismatch(&other)),
+            other => return Err(ApiError::mismatch(&other)),
         };
         Ok(v1::ReportWriteResponse {
             is_cached,
@@ -117,10 +117,10 @@ impl Cache {
         })
     }
 
-    async fn status(&self, query: CacheQuery, timeout: Duration) -> Result<CacheStatus, Failure> {
+    async fn status(&self, query: CacheQuery, timeout: Duration) -> Result<CacheStatus, ApiError> {
         match self.node.router.call(Call::Query(Query::Cache(query)), timeout).await? {
             Reply::Cache(status) => Ok(*status.ok_or(CommandError::ResourceNotFound)?),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 }

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::rpc::{finish_rpc, timeout};
-use crate::{bearer::is_restricted, convert::cluster, node::Node, status::Failure};
+use crate::{bearer::is_restricted, convert::cluster, node::Node, status::ApiError};
 
 /// When a client asks a node to remove that same node from the cluster, the leader's reply may never arrive.
 /// After applying the removal, the node waits this long for the reply. It must respond to the client before
@@ -89,7 +89,7 @@ impl Cluster {
         Some(v1::GetLeaderResponse { leader_id, address, term: status.term })
     }
 
-    async fn get(&self, timeout: Duration) -> Result<v1::GetClusterResponse, Failure> {
+    async fn get(&self, timeout: Duration) -> Result<v1::GetClusterResponse, ApiError> {
         let reply = match self.node.router.call(Call::Query(Query::Cluster), timeout).await {
             // Without a leader, fall back to this node's own view, which helps to diagnose why there is no
             // leader. This skips the leader's permission check, so exclude callers whose token may not read
@@ -101,7 +101,7 @@ impl Cluster {
         };
         match reply? {
             Reply::Cluster(view) => Ok(cluster::cluster(&self.node, *view)),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -110,7 +110,7 @@ impl Cluster {
         &self,
         request: v1::AddMemberRequest,
         timeout: Duration,
-    ) -> Result<v1::AddMemberResponse, Failure> {
+    ) -> Result<v1::AddMemberResponse, ApiError> {
         let changes_addresses = request.existing;
         let member = cluster::new_member(request)?;
         let call = if changes_addresses { Call::MoveMember(member) } else { Call::AddMember(member) };
@@ -125,7 +125,7 @@ impl Cluster {
                 let member = cluster::member(*view, leader, &self.node);
                 Ok(v1::AddMemberResponse { member: Some(member) })
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -133,7 +133,7 @@ impl Cluster {
         &self,
         request: v1::RemoveMemberRequest,
         timeout: Duration,
-    ) -> Result<v1::RemoveMemberResponse, Failure> {
+    ) -> Result<v1::RemoveMemberResponse, ApiError> {
         let id = cluster::member_id("id", request.id)?;
         let removed = tokio::select! {
             changed = self.change(Call::RemoveMember(id), timeout) => changed?,
@@ -144,7 +144,7 @@ impl Cluster {
                 info!(member = id, "member removed");
                 Ok(v1::RemoveMemberResponse {})
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -167,22 +167,22 @@ impl Cluster {
         &self,
         request: v1::TransferLeadershipRequest,
         timeout: Duration,
-    ) -> Result<v1::TransferLeadershipResponse, Failure> {
+    ) -> Result<v1::TransferLeadershipResponse, ApiError> {
         match self.change(Call::TransferLeadership(request.to), timeout).await? {
             MemberChange::Transferred(leader_id) => {
                 info!(leader = leader_id, "leadership handed over on request");
                 Ok(v1::TransferLeadershipResponse { leader_id })
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
     /// Sends a change of the members or the leadership to the leader. A reply of another type is a
     /// `mismatch`, an internal error.
-    async fn change(&self, call: Call, timeout: Duration) -> Result<MemberChange, Failure> {
+    async fn change(&self, call: Call, timeout: Duration) -> Result<MemberChange, ApiError> {
         match self.node.router.call(call, timeout).await? {
             Reply::Changed(change) => Ok(change?),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 }

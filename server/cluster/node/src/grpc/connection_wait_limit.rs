@@ -6,7 +6,7 @@ use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Maximum number of calls on one connection that may wait in the queue; a batch counts as one. This leaves
 /// about a thousand of the connection's HTTP/2 streams ([`tollgate_net::ports`]) for other calls, such as
@@ -37,7 +37,7 @@ impl ConnectionWaitLimit {
         &self,
         connection: Option<SocketAddr>,
         max_wait: Duration,
-    ) -> Result<Option<WaitSlot>, Failure> {
+    ) -> Result<Option<WaitSlot>, ApiError> {
         // A call from within this process has no connection.
         let Some(connection) = connection else { return Ok(None) };
         if max_wait.is_zero() {
@@ -47,7 +47,7 @@ impl ConnectionWaitLimit {
         let mut by_connection = self.by_connection.lock();
         let waiting = by_connection.entry(connection).or_default();
         if *waiting >= WAITING_PER_CONNECTION_MAX {
-            return Err(Failure::too_many_waiting("connection", WAITING_PER_CONNECTION_MAX));
+            return Err(ApiError::too_many_waiting("connection", WAITING_PER_CONNECTION_MAX));
         }
         *waiting += 1;
         Ok(Some(WaitSlot { limit: self.clone(), connection }))

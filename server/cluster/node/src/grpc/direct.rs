@@ -28,7 +28,7 @@ use crate::{
     access::{Access, Principal, actor_of},
     actor,
     bearer::{self, Rights},
-    status::Failure,
+    status::ApiError,
 };
 
 /// The method that takes the fast path.
@@ -117,7 +117,7 @@ impl Services {
         let response: ResponseFuture = match caller {
             Principal::Anonymous | Principal::Administrator => self.dispatch(Rights::All, request),
             Principal::Bearer(_) if has_too_many_connections => {
-                Box::pin(async { Ok(Failure::too_many_connections().into_status().into_http()) })
+                Box::pin(async { Ok(ApiError::too_many_connections().into_status().into_http()) })
             }
             Principal::Bearer(bearer) => self.dispatch(Rights::Token(bearer), request),
         };

@@ -15,7 +15,7 @@ use crate::{
     convert::{decision, feedback, permit::permit_id},
     metrics::FeedbackLabels,
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Timeout for reading feedback rules (a resource's settings for interpreting responses) from this node's
@@ -47,7 +47,7 @@ pub(super) async fn report(
     node: &Node,
     request: v1::ReportFeedbackRequest,
     timeout: Duration,
-) -> Result<v1::ReportFeedbackResponse, Failure> {
+) -> Result<v1::ReportFeedbackResponse, ApiError> {
     // An invalid name has no rules to look up. `feedback::report` rejects it below, together with other
     // invalid fields.
     let resource = ResourceName::new(&visible(&request.resource)).ok();
@@ -66,7 +66,7 @@ pub(super) async fn report(
             // Tell the client not to retry if too many recent calls were retries.
             decision::apply_retry_budget(response, retries).unwrap_or_default()
         }
-        other => return Err(Failure::mismatch(&other)),
+        other => return Err(ApiError::mismatch(&other)),
     };
     if response.wait.is_some() {
         info!(resource = request.resource, key = request.key, "a vendor says to wait");
@@ -82,7 +82,7 @@ pub(super) async fn context<'n>(
     target: Option<CallTarget>,
     feedback: Option<&v1::VendorFeedback>,
     timeout: Duration,
-) -> Result<FeedbackContext<'n>, Failure> {
+) -> Result<FeedbackContext<'n>, ApiError> {
     let has_valid_feedback = feedback.is_some_and(|feedback| feedback::is_valid(feedback, &node.presets));
     let rules = match target {
         Some(target) if has_valid_feedback => fetch_rules(node, target, timeout).await?,
@@ -133,10 +133,10 @@ pub(super) async fn fetch_local_rules(
 
 /// Fetches the resource's rules for reading vendor responses from this node, or else from the leader. An
 /// error fails the call, because without the rules the vendor's response could be misinterpreted.
-async fn fetch_rules(node: &Node, target: CallTarget, timeout: Duration) -> Result<FeedbackRules, Failure> {
+async fn fetch_rules(node: &Node, target: CallTarget, timeout: Duration) -> Result<FeedbackRules, ApiError> {
     match node.router.call_local_first(Call::Query(Query::FeedbackRulesHere(target)), timeout).await? {
         Reply::FeedbackRules(rules) => Ok(*rules),
-        other => Err(Failure::mismatch(&other)),
+        other => Err(ApiError::mismatch(&other)),
     }
 }
 

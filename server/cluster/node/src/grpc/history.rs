@@ -10,7 +10,7 @@ use super::rpc::{finish_rpc, timeout};
 use crate::{
     convert::{audit, history},
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Implements `HistoryService`.
@@ -49,11 +49,11 @@ impl History {
         &self,
         request: &v1::GetHistoryRequest,
         timeout: Duration,
-    ) -> Result<v1::GetHistoryResponse, Failure> {
+    ) -> Result<v1::GetHistoryResponse, ApiError> {
         let query = history::query(request)?;
         match self.node.router.call(Call::Query(query), timeout).await? {
             Reply::History(view) => Ok(history::response(*view)),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -61,10 +61,10 @@ impl History {
         &self,
         request: &v1::ListAuditEventsRequest,
         timeout: Duration,
-    ) -> Result<v1::ListAuditEventsResponse, Failure> {
+    ) -> Result<v1::ListAuditEventsResponse, ApiError> {
         match self.node.router.call(Call::Query(audit::query(request)?), timeout).await? {
             Reply::Audit(page) => Ok(audit::response(page)),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 }

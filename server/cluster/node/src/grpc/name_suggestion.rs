@@ -6,7 +6,7 @@ use tollgate_definitions::{nearest::misspelt, text::visible};
 use tollgate_replica::call::{Call, Query, Reply};
 
 use crate::node::Node;
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Maximum number of resource names that one query fetches as candidates for a "did you mean" suggestion. For
 /// the unknown name `hubspot/acm`, the first query fetches names that start with `hubspot/`, and the second
@@ -19,8 +19,8 @@ pub async fn suggest_similar_name<T>(
     node: &Node,
     name: &str,
     timeout: Duration,
-    result: Result<T, Failure>,
-) -> Result<T, Failure> {
+    result: Result<T, ApiError>,
+) -> Result<T, ApiError> {
     let Err(failure) = result else { return result };
     if let Some(missing) = failure.missing_resource(name)
         && let Some(similar) = find_similar_name(node, &visible(missing), timeout).await

@@ -14,7 +14,7 @@ use crate::{
     convert::{audit, decision, deferred, overview},
     node::Node,
     overview::{SharedOverview, request::selection},
-    status::Failure,
+    status::ApiError,
 };
 
 /// Implements `OverviewService`.
@@ -98,7 +98,7 @@ impl Overview {
         &self,
         request: v1::GetOverviewRequest,
         timeout: Duration,
-    ) -> Result<v1::GetOverviewResponse, Failure> {
+    ) -> Result<v1::GetOverviewResponse, ApiError> {
         self.shared.page(selection(request)?, timeout).await
     }
 
@@ -108,12 +108,12 @@ impl Overview {
         &self,
         request: v1::ReportProxyRequest,
         timeout: Duration,
-    ) -> Result<v1::ReportProxyResponse, Failure> {
+    ) -> Result<v1::ReportProxyResponse, ApiError> {
         let report = Box::new(overview::proxy_report(request)?);
         match self.node.router.call(Call::ReportProxy(report), timeout).await? {
             Reply::ProxyListed => Ok(v1::ReportProxyResponse::default()),
             Reply::ProxyListedWith(requests) => Ok(deferred::requests_to_wire(requests)),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -123,14 +123,14 @@ impl Overview {
         &self,
         request: v1::ClaimRefreshRequest,
         timeout: Duration,
-    ) -> Result<v1::ClaimRefreshResponse, Failure> {
+    ) -> Result<v1::ClaimRefreshResponse, ApiError> {
         let command = Command::ClaimRefresh(Box::new(overview::refresh_claim(request)?));
         match decision::outcome(self.node.router.call(command.into(), timeout).await)? {
             CommandOutcome::RefreshClaimed(None) => Ok(v1::ClaimRefreshResponse::default()),
             CommandOutcome::RefreshClaimed(Some(RefreshConflict { proxy, is_spent })) => {
                 Ok(v1::ClaimRefreshResponse { other_address: proxy, is_spent })
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -139,11 +139,11 @@ impl Overview {
         &self,
         request: &v1::RecordTenantChangeRequest,
         timeout: Duration,
-    ) -> Result<v1::RecordTenantChangeResponse, Failure> {
+    ) -> Result<v1::RecordTenantChangeResponse, ApiError> {
         let command = audit::tenant_change(request)?;
         match decision::outcome(self.node.router.call(command.into(), timeout).await)? {
             CommandOutcome::TenantChangeRecorded => Ok(v1::RecordTenantChangeResponse {}),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -153,12 +153,12 @@ impl Overview {
         &self,
         request: Result<ProxyRequest, Invalid>,
         timeout: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ApiError> {
         match self.node.router.call(Call::AskProxies(request?), timeout).await? {
             // The reply says whether any proxy will get the request.
             Reply::ProxiesAsked(true) => Ok(()),
-            Reply::ProxiesAsked(false) => Err(Failure::no_proxy()),
-            other => Err(Failure::mismatch(&other)),
+            Reply::ProxiesAsked(false) => Err(ApiError::no_proxy()),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::{
     },
     node::Node,
     router::RoutedCall,
-    status::Failure,
+    status::ApiError,
     traces::{TracedAcquire, TracedCalls, TracedRelease},
 };
 
@@ -107,7 +107,7 @@ impl Permits {
         route_finder: &RouteFinder,
         mut request: v1::AcquirePermitRequest,
         timeout: Duration,
-    ) -> Result<Call, Failure> {
+    ) -> Result<Call, ApiError> {
         check_size(&request)?;
         let http = HttpCall::take(&mut request)?;
         let mut call = AcquireParser::new(session(metadata)?).read(request, queue_wait_max(timeout))?;
@@ -238,9 +238,9 @@ async fn ask_leader_for_permit(
     call: Call,
     timeout: Duration,
     poll_length: Option<Duration>,
-) -> Result<v1::AcquirePermitResponse, Failure> {
+) -> Result<v1::AcquirePermitResponse, ApiError> {
     let Call::Command { command: Command::Acquire(acquire), .. } = &call else {
-        return Err(Failure::mismatch(&call));
+        return Err(ApiError::mismatch(&call));
     };
     let acquire = acquire.clone();
     // Use 0 as the id, because ids only distinguish the calls of a batch.
@@ -272,7 +272,7 @@ pub(super) fn acquire_response(
     request: &Acquire,
     reply: ReplyResult,
     elapsed: Duration,
-) -> Result<v1::AcquirePermitResponse, Failure> {
+) -> Result<v1::AcquirePermitResponse, ApiError> {
     node.metrics.acquire_seconds.observe(elapsed.as_secs_f64());
     if decision::is_over_quota(&reply)
         && let Rights::Token(bearer) = bearer::rights()
@@ -290,7 +290,7 @@ async fn renew(
     node: &Node,
     request: v1::RenewPermitRequest,
     timeout: Duration,
-) -> Result<v1::RenewPermitResponse, Failure> {
+) -> Result<v1::RenewPermitResponse, ApiError> {
     let call = permit::renew(&request)?;
     let reply = node.router.call(call, timeout).await;
     decision::renew_response(reply).map_err(|failure| failure.with_missing_name(&request.permit_id))
@@ -300,10 +300,10 @@ async fn forward_heartbeat(
     node: &Node,
     request: &v1::HeartbeatRequest,
     timeout: Duration,
-) -> Result<v1::HeartbeatResponse, Failure> {
+) -> Result<v1::HeartbeatResponse, ApiError> {
     match node.router.call(heartbeat(request)?, timeout).await? {
         Reply::HeartbeatReceived => Ok(v1::HeartbeatResponse {}),
-        other => Err(Failure::mismatch(&other)),
+        other => Err(ApiError::mismatch(&other)),
     }
 }
 
@@ -314,7 +314,7 @@ pub(super) async fn release(
     session: Option<SessionId>,
     earlier_attempts: u32,
     timeout: Duration,
-) -> Result<v1::ReleasePermitResponse, Failure> {
+) -> Result<v1::ReleasePermitResponse, ApiError> {
     // The permit's resource has the rules for reading the vendor's response. `parse_release` rejects a
     // malformed id below.
     let permit = permit::parse_id(&request.permit_id).ok();
@@ -337,7 +337,7 @@ pub(super) async fn release(
 pub(super) fn parse_release(
     request: v1::ReleasePermitRequest,
     context: &FeedbackContext<'_>,
-) -> Result<(Call, Option<Interpretation>), Failure> {
+) -> Result<(Call, Option<Interpretation>), ApiError> {
     let status = request.feedback.as_ref().map(|feedback| feedback.status);
     let (call, response) = permit::release(request, context)?;
     Ok((call, status.zip(response).map(|(status, response)| Interpretation { status, response })))
@@ -347,7 +347,7 @@ async fn invalidate(
     node: &Node,
     request: &v1::InvalidateResultsRequest,
     timeout: Duration,
-) -> Result<v1::InvalidateResultsResponse, Failure> {
+) -> Result<v1::InvalidateResultsResponse, ApiError> {
     let call = coalesce::invalidation(request)?.into();
     let response = coalesce::invalidate_response(node.router.call(call, timeout).await);
     response.map_err(|failure| failure.with_missing_name(&request.resource))

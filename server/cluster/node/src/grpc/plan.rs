@@ -10,7 +10,7 @@ use super::{
     name_suggestion::suggest_similar_name,
     rpc::{finish_rpc, timeout},
 };
-use crate::{convert::plan, node::Node, status::Failure};
+use crate::{convert::plan, node::Node, status::ApiError};
 
 /// Implements `PlanningService`.
 pub struct Plans {
@@ -39,7 +39,7 @@ impl Plans {
         &self,
         request: v1::EstimateWorkRequest,
         timeout: Duration,
-    ) -> Result<v1::EstimateWorkResponse, Failure> {
+    ) -> Result<v1::EstimateWorkResponse, ApiError> {
         // Keep the names, so that an error can name the resource of the rejected step.
         let resources: Vec<String> = request.steps.iter().map(|step| step.resource.clone()).collect();
         let query = Query::Estimate(plan::work(request)?);
@@ -49,11 +49,11 @@ impl Plans {
                 Err(rejected) => {
                     let (error, step_index) = plan::rejection(rejected);
                     let resource = resources.get(step_index).map_or("", String::as_str);
-                    let failure = Failure::from(error).with_missing_name(resource);
+                    let failure = ApiError::from(error).with_missing_name(resource);
                     suggest_similar_name(&self.node, resource, timeout, Err(failure)).await
                 }
             },
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     bearer::{self, Rights, as_node},
     convert::{availability, decision, resource, usage},
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Maximum size of a page of resources. Clients accept messages of up to 4 MiB by default.
@@ -172,7 +172,7 @@ impl Resources {
         &self,
         request: v1::CreateResourceRequest,
         timeout: Duration,
-    ) -> Result<v1::Resource, Failure> {
+    ) -> Result<v1::Resource, ApiError> {
         let wire = required(request.resource)?;
         if wire.generation != 0 {
             return Err(Invalid::field("generation", "must be 0: the server sets it").into());
@@ -185,7 +185,7 @@ impl Resources {
 
     /// Parses and validates a definition. Rejects it if this node has no preset for its vendor, so that the
     /// mistake shows now and not when the first vendor response is reported.
-    fn parse_definition(&self, wire: v1::Resource) -> Result<Resource, Failure> {
+    fn parse_definition(&self, wire: v1::Resource) -> Result<Resource, ApiError> {
         let resource = message::definition(wire)?;
         let vendor = resource.feedback.vendor.as_str();
         if !vendor.is_empty()
@@ -201,13 +201,17 @@ impl Resources {
         Ok(resource)
     }
 
-    async fn get(&self, request: v1::GetResourceRequest, timeout: Duration) -> Result<v1::Resource, Failure> {
+    async fn get(
+        &self,
+        request: v1::GetResourceRequest,
+        timeout: Duration,
+    ) -> Result<v1::Resource, ApiError> {
         let query = Query::Resource(resource::name(&request.name)?);
         match self.node.router.call(Call::Query(query), timeout).await? {
             Reply::Resource(stored) => {
                 Ok(message::resource(*stored.ok_or_else(|| not_found(&request.name))?))
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -215,13 +219,13 @@ impl Resources {
         &self,
         request: v1::ListResourcesRequest,
         timeout: Duration,
-    ) -> Result<v1::ListResourcesResponse, Failure> {
+    ) -> Result<v1::ListResourcesResponse, ApiError> {
         let query = resource::page(&request)?;
         match self.node.router.call(Call::Query(query), timeout).await? {
             Reply::Resources { page, more } => {
                 Ok(truncated_page(page.into_iter().map(message::resource).collect(), more))
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -231,7 +235,7 @@ impl Resources {
         &self,
         request: v1::UpdateResourceRequest,
         timeout: Duration,
-    ) -> Result<v1::Resource, Failure> {
+    ) -> Result<v1::Resource, ApiError> {
         let wire = required(request.resource)?;
         let generation = wire.generation;
         if generation == 0 {
@@ -254,16 +258,16 @@ impl Resources {
         &self,
         name: &ResourceName,
         timeout: Duration,
-    ) -> Result<Option<Box<StoredResource>>, Failure> {
+    ) -> Result<Option<Box<StoredResource>>, ApiError> {
         let query = Query::Resource(name.clone());
         // The caller may be allowed to update the resource, but not to read it.
         match as_node(self.node.router.call(Call::Query(query), timeout)).await? {
             Reply::Resource(stored) => Ok(stored),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
-    async fn delete(&self, request: v1::DeleteResourceRequest, timeout: Duration) -> Result<(), Failure> {
+    async fn delete(&self, request: v1::DeleteResourceRequest, timeout: Duration) -> Result<(), ApiError> {
         let name = resource::name(&request.name)?;
         let command = Command::DeleteResource(DeleteResource {
             name,
@@ -276,7 +280,7 @@ impl Resources {
                 info!(resource = request.name, "resource deleted, including its usage counters");
                 Ok(())
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -284,7 +288,7 @@ impl Resources {
         &self,
         request: v1::PauseResourceRequest,
         timeout: Duration,
-    ) -> Result<v1::PauseResourceResponse, Failure> {
+    ) -> Result<v1::PauseResourceResponse, ApiError> {
         let resource =
             self.send_change_to(availability::pause_command(&request)?, &request.name, timeout).await?;
         let v1::PauseResourceRequest { name, key, reason, .. } = request;
@@ -296,7 +300,7 @@ impl Resources {
         &self,
         request: v1::ResumeResourceRequest,
         timeout: Duration,
-    ) -> Result<v1::ResumeResourceResponse, Failure> {
+    ) -> Result<v1::ResumeResourceResponse, ApiError> {
         let resource =
             self.send_change_to(availability::resume_command(&request)?, &request.name, timeout).await?;
         info!(resource = request.name, key = request.key, "resumed");
@@ -308,7 +312,7 @@ impl Resources {
         request: v1::ResetResourceRequest,
         used: Option<u64>,
         timeout: Duration,
-    ) -> Result<v1::ResetResourceResponse, Failure> {
+    ) -> Result<v1::ResetResourceResponse, ApiError> {
         let resource =
             self.send_change_to(availability::reset_command(&request, used)?, &request.name, timeout).await?;
         info!(resource = request.name, limit = request.limit, used, "reset");
@@ -319,7 +323,7 @@ impl Resources {
         &self,
         request: v1::SetKeyStateRequest,
         timeout: Duration,
-    ) -> Result<v1::SetKeyStateResponse, Failure> {
+    ) -> Result<v1::SetKeyStateResponse, ApiError> {
         let resource =
             self.send_change_to(availability::key_state_command(&request)?, &request.name, timeout).await?;
         let state = request.state().as_str_name();
@@ -331,7 +335,7 @@ impl Resources {
         &self,
         request: v1::GetResourceUsageRequest,
         timeout: Duration,
-    ) -> Result<v1::GetResourceUsageResponse, Failure> {
+    ) -> Result<v1::GetResourceUsageResponse, ApiError> {
         let query = usage::query(&request)?;
         match self.node.router.call(Call::Query(query), timeout).await? {
             // `figures` come from the limiter. `troubles` are the failures, waits and proxy reports that the
@@ -345,7 +349,7 @@ impl Resources {
                 }
                 Ok(response)
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
@@ -360,19 +364,19 @@ impl Resources {
         command: Command,
         name: &str,
         timeout: Duration,
-    ) -> Result<v1::Resource, Failure> {
+    ) -> Result<v1::Resource, ApiError> {
         self.send_change(command, timeout).await.map_err(|failure| failure.with_missing_name(name))
     }
 
     /// Sends a command that creates or changes a resource to the leader, and returns the resulting resource.
-    async fn send_change(&self, command: Command, timeout: Duration) -> Result<v1::Resource, Failure> {
+    async fn send_change(&self, command: Command, timeout: Duration) -> Result<v1::Resource, ApiError> {
         match self.send_command(command, timeout).await? {
             CommandOutcome::Stored(stored) => Ok(message::resource(stored)),
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
-    async fn send_command(&self, command: Command, timeout: Duration) -> Result<CommandOutcome, Failure> {
+    async fn send_command(&self, command: Command, timeout: Duration) -> Result<CommandOutcome, ApiError> {
         decision::outcome(self.node.router.call(command.into(), timeout).await)
     }
 }
@@ -397,8 +401,8 @@ fn update_command(current: Option<Box<StoredResource>>, resource: Resource, gene
     }
 }
 
-fn not_found(name: &str) -> Failure {
-    Failure::from(CommandError::ResourceNotFound).with_missing_name(name)
+fn not_found(name: &str) -> ApiError {
+    ApiError::from(CommandError::ResourceNotFound).with_missing_name(name)
 }
 
 fn required(resource: Option<v1::Resource>) -> Result<v1::Resource, Invalid> {

@@ -26,7 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
 
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Maximum number of large responses in flight.
 const RESPONSES_MAX: usize = 32;
@@ -79,7 +79,7 @@ where
         let mut service = self.service.clone();
         Box::pin(async move {
             let Ok(Ok(slot)) = timeout(SLOT_WAIT_MAX, slots.acquire_owned()).await else {
-                return Ok(Failure::too_many_large_responses(RESPONSES_MAX).into_status().into_http());
+                return Ok(ApiError::too_many_large_responses(RESPONSES_MAX).into_status().into_http());
             };
             let response = service.call(request).await?;
             Ok(response.map(|body| Body::new(ResponseBody::new(body, slot))))

@@ -20,7 +20,7 @@ use tollgate_replica::call::Call;
 use tollgate_vendors::route::{Match, Routes, endpoint, method_override};
 
 use super::{route_fields::fill_from_route, rpc::queue_wait_max};
-use crate::{convert::acquire::AcquireParser, definition_cache::Lookup, node::Node, status::Failure};
+use crate::{convert::acquire::AcquireParser, definition_cache::Lookup, node::Node, status::ApiError};
 
 /// The bound of `AcquirePermitRequest.path`.
 pub const PATH_BYTES_MAX: usize = 8 << 10;
@@ -121,7 +121,7 @@ impl RouteFinder {
         parser: &mut AcquireParser,
         mut request: v1::AcquirePermitRequest,
         timeout: Duration,
-    ) -> Result<Call, Failure> {
+    ) -> Result<Call, ApiError> {
         let http = HttpCall::take(&mut request)?;
         let mut call = parser.read(request, queue_wait_max(timeout))?;
         self.apply(node, &mut call, http)?;
@@ -130,7 +130,7 @@ impl RouteFinder {
 
     /// Completes a parsed request from the route of `http`. Fails if the definition could not be read,
     /// because the call would otherwise escape the limits of its route.
-    pub fn apply(&self, node: &Node, call: &mut Call, http: Option<HttpCall>) -> Result<(), Failure> {
+    pub fn apply(&self, node: &Node, call: &mut Call, http: Option<HttpCall>) -> Result<(), ApiError> {
         let (Some(http), Call::Command { command: Command::Acquire(acquire), .. }) = (http, call) else {
             return Ok(());
         };
@@ -163,7 +163,7 @@ impl RouteFinder {
         acquire: &mut Acquire,
         index: usize,
         http: &HttpCall,
-    ) -> Result<FromRoute, Failure> {
+    ) -> Result<FromRoute, ApiError> {
         // Build a whole request for the alternative's resource. `choice` numbers the alternatives from 1.
         let mut request = acquire.choice(index as u32 + 1).expect("the index is in range").into_owned();
         let derived = self.fill_from_routes_of_resource(node, &mut request, http)?;
@@ -184,7 +184,7 @@ impl RouteFinder {
         node: &Node,
         acquire: &mut Acquire,
         http: &HttpCall,
-    ) -> Result<FromRoute, Failure> {
+    ) -> Result<FromRoute, ApiError> {
         // The limiter will reject the request if its resource does not exist.
         let Some(resource) = self.definition(&acquire.resource)? else { return Ok(FromRoute::default()) };
 

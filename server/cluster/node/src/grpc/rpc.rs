@@ -8,7 +8,7 @@ use tonic::{
     metadata::{Ascii, MetadataMap, MetadataValue},
 };
 
-use crate::{metrics::CallLabels, node::Node, status::Failure};
+use crate::{metrics::CallLabels, node::Node, status::ApiError};
 
 /// The timeout of a call without `grpc-timeout`. The call's `max_wait` is added to it.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -86,9 +86,9 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 pub fn finish_rpc<T>(
     node: &Node,
     method: &'static str,
-    result: Result<T, Failure>,
+    result: Result<T, ApiError>,
 ) -> Result<Response<T>, Status> {
-    let code = result.as_ref().map_or_else(Failure::code, |_| Code::Ok);
+    let code = result.as_ref().map_or_else(ApiError::code, |_| Code::Ok);
     node.metrics.calls.get_or_create(&CallLabels { method, code: code_name(code) }).inc();
     match result {
         Ok(message) => {

@@ -34,7 +34,7 @@ use crate::{
     },
     node::Node,
     router::RoutedCall,
-    status::Failure,
+    status::ApiError,
     traces::TracedCalls,
 };
 
@@ -129,7 +129,7 @@ impl StreamState {
                     self.phase = Phase::Ended;
                     if self.stopping.is_cancelled() {
                         // This status tells the client to send its remaining calls to another node.
-                        return Some(Err(Failure::from(ReplicaError::ShuttingDown).into_status()));
+                        return Some(Err(ApiError::from(ReplicaError::ShuttingDown).into_status()));
                     }
                 }
             }
@@ -161,7 +161,7 @@ impl StreamState {
             self.phase = Phase::Draining;
             return Ok(());
         };
-        check_message(&message).map_err(|invalid| Failure::from(invalid).into_status())?;
+        check_message(&message).map_err(|invalid| ApiError::from(invalid).into_status())?;
 
         // Fetch the definitions and feedback rules once for the whole message.
         let route_finder = RouteFinder::load(&self.node, message.calls.iter().filter_map(as_acquire)).await;
@@ -205,7 +205,7 @@ impl StreamState {
         call: v1::StreamCall,
         arrived: Deadline,
         context: &mut MessageContext,
-    ) -> Result<Option<RoutedCall>, Failure> {
+    ) -> Result<Option<RoutedCall>, ApiError> {
         let timeout = parse_timeout(call.timeout, as_acquire(&call).map(max_wait).unwrap_or_default())?;
         let rules = released_with_feedback(&call).and_then(|permit| context.rules.remove(&permit));
         let mut parsed = match call.call {
@@ -242,7 +242,7 @@ impl StreamState {
         id: u64,
         request: v1::ReleasePermitRequest,
         timeout: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ApiError> {
         let may_wait = false;
         self.in_flight.admit(may_wait)?;
         let node = self.node.clone();
@@ -298,7 +298,7 @@ fn parse_timeout(given: Option<prost_types::Duration>, max_wait: Duration) -> Re
 /// documents.
 fn oversize_as_invalid_argument(status: Status) -> Status {
     match status.code() {
-        Code::OutOfRange => Failure::from(Invalid::field("(message)", status.message())).into_status(),
+        Code::OutOfRange => ApiError::from(Invalid::field("(message)", status.message())).into_status(),
         _ => status,
     }
 }

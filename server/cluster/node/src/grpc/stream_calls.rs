@@ -23,7 +23,7 @@ use super::{
     feedback::Interpretation,
     permit::CALLS_MAX,
 };
-use crate::{node::Node, open_calls::OpenCalls, router::RoutedCall, status::Failure, traces::TracedCalls};
+use crate::{node::Node, open_calls::OpenCalls, router::RoutedCall, status::ApiError, traces::TracedCalls};
 
 /// Maximum number of calls in flight on one stream, not counting those that may wait in the queue. At the
 /// limit, the node stops reading from the stream, which gives back-pressure.
@@ -92,13 +92,13 @@ impl StreamCalls {
     /// # Errors
     ///
     /// `OVERLOADED` if it may wait in the queue, and [`WAITING_MAX`] calls of this stream do so already.
-    pub fn admit(&mut self, may_wait: bool) -> Result<(), Failure> {
+    pub fn admit(&mut self, may_wait: bool) -> Result<(), ApiError> {
         // Only the limit on waiting permit requests can be exceeded here. Other calls always fit, because the
         // stream reads a message only when `has_room` is true.
         if self.open_calls.admit(may_wait) {
             Ok(())
         } else {
-            Err(Failure::too_many_waiting("stream", WAITING_MAX))
+            Err(ApiError::too_many_waiting("stream", WAITING_MAX))
         }
     }
 
@@ -129,7 +129,7 @@ impl StreamCalls {
     }
 
     /// Responds with an error to a call that is rejected before it is sent to the leader.
-    pub fn refuse(&mut self, id: u64, failure: Failure) {
+    pub fn refuse(&mut self, id: u64, failure: ApiError) {
         let answer = Err(failure);
         self.traced.end(id, &answer);
         self.unsent_answers.push(to_wire(id, answer));
@@ -205,7 +205,7 @@ fn result_length(answer: &v1::StreamAnswer) -> usize {
     }
 }
 
-fn to_wire(id: u64, answer: Result<Answer, Failure>) -> v1::StreamAnswer {
+fn to_wire(id: u64, answer: Result<Answer, ApiError>) -> v1::StreamAnswer {
     let answer = answer.unwrap_or_else(|failure| Answer::Error(failure.into_call_error()));
     v1::StreamAnswer { id, answer: Some(answer) }
 }

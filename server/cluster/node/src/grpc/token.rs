@@ -16,7 +16,7 @@ use crate::{
     bearer,
     convert::{decision, token},
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Implements `TokenService`.
@@ -69,7 +69,7 @@ impl Tokens {
         &self,
         request: v1::CreateTokenRequest,
         timeout: Duration,
-    ) -> Result<v1::CreateTokenResponse, Failure> {
+    ) -> Result<v1::CreateTokenResponse, ApiError> {
         let secret = secret::generate();
         let sets_own_quota = request.token.as_ref().is_some_and(|token| token.share_percent > 0);
         let mut token = token::token(request, secret::hash(&secret), clock::wall())?;
@@ -85,13 +85,13 @@ impl Tokens {
                 info!(%name, "token created");
                 Ok(v1::CreateTokenResponse { secret })
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
     /// Returns the quota (`share_percent`) that the tokens of a team share. The team's newest unexpired token
     /// sets this quota. Returns `None` if the team has no unexpired token.
-    async fn share_of_team(&self, team: &TokenName, timeout: Duration) -> Result<Option<u32>, Failure> {
+    async fn share_of_team(&self, team: &TokenName, timeout: Duration) -> Result<Option<u32>, ApiError> {
         self.node.access.catch_up_as_node(timeout).await?;
         let tokens = self.node.status.borrow().tokens.clone();
         let now = clock::wall();
@@ -102,7 +102,7 @@ impl Tokens {
 
     /// Lists the unexpired tokens from this node's state, after catching up with the leader's log. Catching
     /// up sends a query to the leader, which also checks the caller's permission.
-    async fn list(&self, timeout: Duration) -> Result<v1::ListTokensResponse, Failure> {
+    async fn list(&self, timeout: Duration) -> Result<v1::ListTokensResponse, ApiError> {
         self.node.access.catch_up_as_caller(timeout).await?;
         let tokens = self.node.status.borrow().tokens.clone();
         let now = clock::wall();
@@ -114,7 +114,7 @@ impl Tokens {
         &self,
         request: v1::RevokeTokenRequest,
         timeout: Duration,
-    ) -> Result<v1::RevokeTokenResponse, Failure> {
+    ) -> Result<v1::RevokeTokenResponse, ApiError> {
         let name = TokenName::new(&request.name).map_err(|problem| Invalid::field("name", problem))?;
         let outcome = self.command(Command::RevokeToken(name), timeout).await;
         match outcome.map_err(|failure| failure.with_missing_name(&request.name))? {
@@ -122,14 +122,14 @@ impl Tokens {
                 info!(name = request.name, "token revoked");
                 Ok(v1::RevokeTokenResponse {})
             }
-            other => Err(Failure::mismatch(&other)),
+            other => Err(ApiError::mismatch(&other)),
         }
     }
 
     /// Looks up the access token with the given secret. `allowed` says whether the token may get permits for
     /// `resource` or, if no resource is named, whether it may read everything. An unknown secret gets an
     /// empty response, not an error.
-    async fn check(&self, request: v1::CheckTokenRequest) -> Result<v1::CheckTokenResponse, Failure> {
+    async fn check(&self, request: v1::CheckTokenRequest) -> Result<v1::CheckTokenResponse, ApiError> {
         let v1::CheckTokenRequest { secret, resource } = request;
         let resource = match resource.as_str() {
             "" => None,
@@ -168,7 +168,7 @@ impl Tokens {
         Ok(v1::CheckTokenResponse { name, allowed, consumers, token: Some(token), ..Default::default() })
     }
 
-    async fn command(&self, command: Command, timeout: Duration) -> Result<CommandOutcome, Failure> {
+    async fn command(&self, command: Command, timeout: Duration) -> Result<CommandOutcome, ApiError> {
         decision::outcome(self.node.router.call(command.into(), timeout).await)
     }
 }

@@ -7,7 +7,7 @@ use axum::{
     response::Response,
 };
 use http::header;
-use tollgate_net::browser::{CROSS_SITE, Refusal, host, refusal, without_port};
+use tollgate_net::browser::{CROSS_SITE, ForbiddenRequest, forbidden, host, without_port};
 use tonic::Status;
 
 use super::{SharedState, dashboard, machine_names::MACHINE, refusal_response};
@@ -32,13 +32,13 @@ pub fn cross_site_grpc_error<B>(node: &Node, request: &Request<B>) -> Option<Sta
 /// Returns the error for a cross-site request or an unknown host name, or `None` if the request is allowed.
 fn cross_site_error<B>(node: &Node, request: &Request<B>) -> Option<Status> {
     let host = host(request.uri(), request.headers());
-    let refusal = refusal(request.method(), host, request.headers(), |name| is_allowed_host(node, name))?;
-    Some(Status::permission_denied(match refusal {
-        Refusal::UnknownHost(name) => format!(
+    let reason = forbidden(request.method(), host, request.headers(), |name| is_allowed_host(node, name))?;
+    Some(Status::permission_denied(match reason {
+        ForbiddenRequest::UnknownHost(name) => format!(
             "`{name}` is not an allowed host name of this node: to allow it, add it to `listen.allowed_hosts` \
              (--allowed-host) of each node"
         ),
-        Refusal::CrossSite => CROSS_SITE.to_owned(),
+        ForbiddenRequest::CrossSite => CROSS_SITE.to_owned(),
     }))
 }
 

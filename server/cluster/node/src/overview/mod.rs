@@ -42,7 +42,7 @@ use crate::{
     bearer::{self, Rights},
     convert::history,
     node::Node,
-    status::Failure,
+    status::ApiError,
 };
 
 /// Minimum time for which a snapshot is cached.
@@ -76,7 +76,7 @@ impl SharedOverview {
         &self,
         selection: Selection,
         timeout: Duration,
-    ) -> Result<GetOverviewResponse, Failure> {
+    ) -> Result<GetOverviewResponse, ApiError> {
         let mut page =
             self.read(move |snapshot, token| page::select(snapshot, &selection, token), timeout).await?;
         let mut upstreams = page.proxies.iter().filter_map(|proxy| proxy.upstream.as_ref());
@@ -87,7 +87,7 @@ impl SharedOverview {
     }
 
     /// Returns the alerts that the current request's token may see.
-    pub async fn alerts(&self, timeout: Duration) -> Result<Vec<Alert>, Failure> {
+    pub async fn alerts(&self, timeout: Duration) -> Result<Vec<Alert>, ApiError> {
         let deadline = Deadline::after(timeout);
         // Fetch the history of calls at each of its resolutions.
         let mut traffic = Traffic::default();
@@ -95,7 +95,7 @@ impl SharedOverview {
             let query = Query::History { period, resource: None, within: Vec::new() };
             match self.node.router.call(Call::Query(query), deadline.left()).await? {
                 Reply::History(view) => traffic.0.push(history::response(*view)),
-                other => return Err(Failure::mismatch(&other)),
+                other => return Err(ApiError::mismatch(&other)),
             }
         }
         let node = self.node.clone();
@@ -113,7 +113,7 @@ impl SharedOverview {
         &self,
         extract: impl FnOnce(&OverviewSnapshot, Option<&Token>) -> T + Send + 'static,
         timeout: Duration,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ApiError> {
         let deadline = Deadline::after(timeout);
         self.node.access.catch_up_as_node(timeout).await?;
         let token = match bearer::rights() {
@@ -151,7 +151,7 @@ async fn read_snapshot<T: Send + 'static>(
     extract: impl FnOnce(&OverviewSnapshot, Option<&Token>) -> T + Send + 'static,
     token: Option<Token>,
     deadline: Deadline,
-) -> Result<T, Failure> {
+) -> Result<T, ApiError> {
     let snapshot = match cache.upgrade() {
         Some(snapshot) => snapshot,
         None => build_snapshot(node, deadline.left()).await?,
@@ -161,10 +161,10 @@ async fn read_snapshot<T: Send + 'static>(
 }
 
 /// Builds a snapshot, and spawns the timer task that keeps it alive until its cache time ends.
-async fn build_snapshot(node: Node, timeout: Duration) -> Result<Arc<OverviewSnapshot>, Failure> {
+async fn build_snapshot(node: Node, timeout: Duration) -> Result<Arc<OverviewSnapshot>, ApiError> {
     let activity = match bearer::as_node(node.router.call(Call::Query(Query::Activity), timeout)).await {
         Ok(Reply::Activity(activity)) => Some(*activity),
-        Ok(other) => return Err(Failure::mismatch(&other)),
+        Ok(other) => return Err(ApiError::mismatch(&other)),
         // Build the snapshot without the leader's data while some node is too old to support this query.
         Err(ReplicaError::NotAllUpgraded { .. }) => None,
         Err(error) => return Err(error.into()),

@@ -8,7 +8,7 @@ use tollgate_proto::v1::{
 };
 
 use super::{TracedAcquire, TracedRelease};
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// Maximum number of traced calls per batch or stream. A larger trace would be unreadable, and a stream can
 /// last for months.
@@ -68,7 +68,7 @@ impl TracedCalls {
     }
 
     /// Ends a call's span with its response.
-    pub fn end(&mut self, id: u64, answer: &Result<Answer, Failure>) {
+    pub fn end(&mut self, id: u64, answer: &Result<Answer, ApiError>) {
         match (self.open.remove(&id), answer) {
             (Some(TracedCall::Acquire(traced)), Ok(Answer::Acquired(response))) => traced.end(Ok(response)),
             (Some(TracedCall::Acquire(traced)), Err(failure)) => traced.end(Err(failure)),

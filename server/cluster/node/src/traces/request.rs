@@ -13,7 +13,7 @@ use tollgate_proto::v1::{
 };
 use tollgate_runtime::clock;
 
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// The unfinished span of a permit request.
 pub struct TracedAcquire {
@@ -59,7 +59,7 @@ impl TracedAcquire {
     }
 
     /// Ends the request's span with its response. Adds a child span if the request waited.
-    pub fn end(self, answer: Result<&AcquirePermitResponse, &Failure>) {
+    pub fn end(self, answer: Result<&AcquirePermitResponse, &ApiError>) {
         let TracedAcquire { traces, context, arrived, resource, consumer } = self;
         let took = clock::monotonic().saturating_sub(arrived);
         let mut span = Span::ending_now(context, SpanKind::Server, format!("permit {resource}"), took);
@@ -119,7 +119,7 @@ impl TracedRelease {
     }
 
     /// Records the span of the vendor call, which is taken to last as long as the permit was held.
-    pub fn end(self, answer: Result<&ReleasePermitResponse, &Failure>) {
+    pub fn end(self, answer: Result<&ReleasePermitResponse, &ApiError>) {
         let TracedRelease { traces, context, permit_id, outcome, status } = self;
         let Ok(response) = answer else { return };
         // `understood` is the cluster's interpretation of the vendor's response.

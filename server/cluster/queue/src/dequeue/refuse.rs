@@ -54,7 +54,7 @@ impl<C> WaitingQueue<C> {
             }
             if let Some(queued) = self.waiters.get(&id)
                 && queued.may_skip_turn(round.limiter)
-                && round.limiter.refusal(round.now.stamp, &queued.waiter.acquire).is_none()
+                && round.limiter.denial_or_error(round.now.stamp, &queued.waiter.acquire).is_none()
                 && let resource = queued.waiter.acquire.resource.clone()
                 && let Some(resource_queue) = self.resource_queues.get_mut(&resource)
             {
@@ -80,7 +80,7 @@ impl<C> WaitingQueue<C> {
             return Ok(CommandOutcome::Denied(Denial::others_wait(None, RETRY_AFTER_MIN)));
         };
         let acquire = &queued.waiter.acquire;
-        if let Some(refusal) = round.limiter.refusal(round.now.stamp, acquire) {
+        if let Some(refusal) = round.limiter.denial_or_error(round.now.stamp, acquire) {
             return refusal;
         }
 

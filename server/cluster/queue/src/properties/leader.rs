@@ -303,7 +303,7 @@ impl SimulatedLeader {
         let others_wait = acquire.resources().any(|resource| self.queue.has_waiters(resource));
         if !others_wait
             && !self.limiter.takes_turns(&acquire)
-            && self.limiter.refusal(self.now.stamp, &acquire).is_none()
+            && self.limiter.denial_or_error(self.now.stamp, &acquire).is_none()
         {
             let is_coalesced = acquire.coalesce_key.is_some();
             let answer = self.apply(Command::from(acquire));

@@ -125,7 +125,7 @@ impl Model {
     /// room for the next request.
     pub fn assert_wakes_in_time(&self, limiter: &Limiter, now: QueueTime, wake: Option<Nanos>) {
         let Some(next) = self.front_of_line(now) else { return };
-        if let Some(Ok(CommandOutcome::Denied(denial))) = limiter.refusal(now.stamp, &next.acquire) {
+        if let Some(Ok(CommandOutcome::Denied(denial))) = limiter.denial_or_error(now.stamp, &next.acquire) {
             let frees_at = now.monotonic + denial.retry_after.unwrap();
             assert!(wake.is_some_and(|wake| wake <= frees_at), "wake-up at {wake:?}, but room at {frees_at}");
         }

@@ -271,7 +271,7 @@ impl ScriptRunner {
         let others_wait = acquire.resources().any(|resource| self.queue.has_waiters(resource));
         if !others_wait
             && !self.limiter.takes_turns(&acquire)
-            && self.limiter.refusal(self.now.stamp, &acquire).is_none()
+            && self.limiter.denial_or_error(self.now.stamp, &acquire).is_none()
         {
             let answer = self.apply(Command::Acquire(acquire))?;
             self.record_permit(&name, &answer);

@@ -5,8 +5,8 @@
 //! entry, and returns the messages and writes. [`Replica::apply_all`] applies the committed entries, and
 //! returns the replies and other effects.
 //!
-//! A [`Replica`] is a [`Node`] and, while that node leads, a [`Leader`]. Each entry point checks once whether
-//! there is a leader, and lends the node to it. Each of these modules uses only those below it:
+//! A [`Replica`] is a [`ReplicaState`] and, while that node leads, a [`Leader`]. Each entry point checks once
+//! whether there is a leader, and lends the node to it. Each of these modules uses only those below it:
 //!
 //! * [`calls`] receives new calls, [`role`] begins and ends the leader, and [`status`] describes the replica.
 //! * [`leader`]: decides calls, proposes entries and replies.
@@ -39,7 +39,7 @@ pub use self::{
     event::{CallSubject, Effect, EndedVendorCall, EstimateJob, Event},
     monitoring::{Applied, ApplyObserver, Figures},
 };
-use self::{leader::Leader, node::Node};
+use self::{leader::Leader, node::ReplicaState};
 use crate::{
     call::CallNumber,
     fatal::Fatal,
@@ -80,7 +80,7 @@ pub struct ReplicaConfig {
 
 /// One node's part of the Raft group.
 pub struct Replica<C> {
-    node: Node<C>,
+    node: ReplicaState<C>,
     /// `None` unless this node is the Raft leader.
     leader: Option<Leader<C>>,
 }
@@ -92,7 +92,7 @@ impl<C> Replica<C> {
         recovered: Recovered,
         logger: &slog::Logger,
     ) -> Result<Replica<C>, Fatal> {
-        Ok(Replica { node: Node::new(config, recovered, logger)?, leader: None })
+        Ok(Replica { node: ReplicaState::new(config, recovered, logger)?, leader: None })
     }
 
     /// Registers a callback for every entry that this node applies from now on. Installing a snapshot does

@@ -9,7 +9,7 @@
 use http::{HeaderName, HeaderValue, request::Parts};
 use percent_encoding::percent_decode_str;
 
-use crate::{config::check_tenant, parts::refusal::Refusal, state::upstream::Upstream};
+use crate::{config::check_tenant, parts::proxy_error::ProxyError, state::upstream::Upstream};
 
 const SETTING_PREFIX: &str = "tollgate-";
 
@@ -39,7 +39,11 @@ pub struct BasePath {
 impl BasePath {
     /// Finds the base path, and adds its settings to the request's headers. A header that the caller has sent
     /// wins.
-    pub fn read(upstream: &Upstream, is_dedicated: bool, request: &mut Parts) -> Result<BasePath, Refusal> {
+    pub fn read(
+        upstream: &Upstream,
+        is_dedicated: bool,
+        request: &mut Parts,
+    ) -> Result<BasePath, ProxyError> {
         let mut length = if is_dedicated { 0 } else { upstream.prefix.len() };
         let mut segments = request.uri.path()[length..].split('/').skip(1);
         let mut tenant = None;
@@ -61,16 +65,19 @@ impl BasePath {
             let decoded = percent_decode_str(segment).decode_utf8_lossy();
             let Some((name, value)) = decoded.split_once('=') else { break };
             let name = SETTINGS.iter().find(|known| known.eq_ignore_ascii_case(name)).ok_or_else(|| {
-                Refusal::invalid(format!("a setting in the base URL must be one of {}", SETTINGS.join(", ")))
+                ProxyError::invalid(format!(
+                    "a setting in the base URL must be one of {}",
+                    SETTINGS.join(", ")
+                ))
             })?;
             length += "/".len() + segment.len();
             if length > BYTES_MAX {
-                return Err(Refusal::invalid(format!(
+                return Err(ProxyError::invalid(format!(
                     "the base URL's path must have at most {BYTES_MAX} bytes"
                 )));
             }
             let value = HeaderValue::from_str(value)
-                .map_err(|_| Refusal::invalid(format!("{name}: must not have control characters")))?;
+                .map_err(|_| ProxyError::invalid(format!("{name}: must not have control characters")))?;
             request.headers.entry(HeaderName::from_static(name)).or_insert(value);
         }
         Ok(BasePath { length, is_dedicated, tenant: tenant.map(str::to_owned) })

@@ -8,7 +8,7 @@ use tollgate_vendors::route::{self, Match, method_override};
 
 use super::BasePath;
 use crate::{
-    parts::{headers::text, reason::Reason, refusal::Refusal},
+    parts::{headers::text, proxy_error::ProxyError, reason::Reason},
     state::{access::Bearer, definition::Definition, upstream::Upstream},
 };
 
@@ -46,7 +46,7 @@ impl Head {
         base: &BasePath,
         bearer: Option<Bearer>,
         wait: &super::Wait,
-    ) -> Result<Head, Refusal> {
+    ) -> Result<Head, ProxyError> {
         let header = |name| non_empty_header(&parts.headers, name).map(str::to_owned);
         // `--public-url` does not lead to an upstream's own port or host name.
         let root =
@@ -93,7 +93,7 @@ fn non_empty_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 
 /// Reads `Tollgate-Keep`, which lists what the proxy must not change. Returns whether it lists `links`. Fails
 /// if it lists `credential`, but the upstream would replace the caller's credential.
-fn read_keep_header(upstream: &Upstream, headers: &HeaderMap) -> Result<bool, Refusal> {
+fn read_keep_header(upstream: &Upstream, headers: &HeaderMap) -> Result<bool, ProxyError> {
     let mut keeps_links = false;
     for word in non_empty_header(headers, "tollgate-keep").into_iter().flat_map(|words| words.split(',')) {
         match &*word.trim().to_ascii_lowercase() {
@@ -103,11 +103,11 @@ fn read_keep_header(upstream: &Upstream, headers: &HeaderMap) -> Result<bool, Re
                     "{} has its own credential, which would replace the caller's",
                     upstream.resource()
                 );
-                return Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message));
+                return Err(ProxyError::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message));
             }
             // Without a credential of its own, the upstream forwards the caller's anyway.
             "credential" => {}
-            _ => return Err(Refusal::invalid("Tollgate-Keep: must list `links` or `credential`")),
+            _ => return Err(ProxyError::invalid("Tollgate-Keep: must list `links` or `credential`")),
         }
     }
     Ok(keeps_links)
@@ -118,21 +118,21 @@ fn read_method_override(request: &Parts) -> Option<Method> {
     method_override::of(&request.method, header, request.uri.query().unwrap_or(""))
 }
 
-fn parse_priority(word: &str) -> Result<Priority, Refusal> {
+fn parse_priority(word: &str) -> Result<Priority, ProxyError> {
     let known = route::PRIORITIES.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
     known
         .map(|(_, priority)| *priority)
-        .ok_or_else(|| Refusal::invalid("Tollgate-Priority: must be high, medium or low"))
+        .ok_or_else(|| ProxyError::invalid("Tollgate-Priority: must be high, medium or low"))
 }
 
 /// The request's path and query, with the origin's path in place of the first `base_length` bytes. For
 /// example, `/hunter/account` becomes `/v2/account` for the origin `https://api.hunter.io/v2`.
-fn vendor_target(uri: &Uri, base_length: usize, origin_path: &str) -> Result<Uri, Refusal> {
+fn vendor_target(uri: &Uri, base_length: usize, origin_path: &str) -> Result<Uri, ProxyError> {
     // Reject `.` and `..` segments. The vendor would resolve them, so the call could bypass the limits of its
     // route.
     let path = percent_decode_str(uri.path()).decode_utf8_lossy();
     if path.split(['/', '\\']).any(|segment| matches!(segment, "." | "..")) {
-        return Err(Refusal::invalid("the path must not have the segments `.` or `..`"));
+        return Err(ProxyError::invalid("the path must not have the segments `.` or `..`"));
     }
     let rest = uri.path_and_query().and_then(|whole| whole.as_str().get(base_length..)).unwrap_or_default();
     let target = match origin_path {
@@ -140,7 +140,7 @@ fn vendor_target(uri: &Uri, base_length: usize, origin_path: &str) -> Result<Uri
         "" => Uri::try_from(format!("/{rest}")),
         _ => Uri::try_from(format!("{origin_path}{rest}")),
     };
-    target.map_err(|error| Refusal::invalid(format!("the path is not valid: {error}")))
+    target.map_err(|error| ProxyError::invalid(format!("the path is not valid: {error}")))
 }
 
 /// The proxy's public URL: `--public-url` if it is set, or else taken from the request.

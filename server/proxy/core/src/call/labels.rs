@@ -20,8 +20,8 @@ use crate::{
     parts::{
         headers::{CREDENTIALS, text},
         hex,
+        proxy_error::ProxyError,
         reason::Reason,
-        refusal::Refusal,
     },
     state::{definition::Definition, instance::Instance, labels::Labels},
 };
@@ -41,7 +41,7 @@ pub(super) fn permit_labels(
     definition: &Definition,
     route: &Match,
     preset: Option<&Preset>,
-) -> Result<Labels, Refusal> {
+) -> Result<Labels, ProxyError> {
     let body_if_small = upload.data().filter(|data| data.len() <= route::BODY_BYTES_MAX).unwrap_or(&[]);
     let consumer = choose_consumer(head, route.settings.consumer.as_ref())?;
     let subject = match head.subject.clone().or(route.subject(body_if_small)) {
@@ -88,7 +88,7 @@ pub(super) fn subject_by_credential(
 }
 
 /// The call's consumer: from its header, or else from its route, or else from its token.
-fn choose_consumer(head: &Head, from_route: Option<&String>) -> Result<String, Refusal> {
+fn choose_consumer(head: &Head, from_route: Option<&String>) -> Result<String, ProxyError> {
     let named = head.consumer.as_ref().or(from_route);
     let Some(bearer) = &head.bearer else {
         return Ok(named.map_or(DEFAULT_CONSUMER, String::as_str).to_owned());
@@ -102,7 +102,7 @@ fn choose_consumer(head: &Head, from_route: Option<&String>) -> Result<String, R
         return Ok(bearer.default_consumer());
     }
     let message = format!("Tollgate-Consumer: the token allows only {}", bearer.token.consumers.join(", "));
-    Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
+    Err(ProxyError::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
 }
 
 /// A short hash that identifies the caller's credential without revealing it. `rules` name the vendor's own

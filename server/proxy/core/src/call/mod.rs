@@ -40,7 +40,7 @@ pub use self::{
 use self::{history::History, sharing::Sharing};
 use crate::{
     credential::{UsedToken, credential_rules},
-    parts::{headers, hex, refusal::Refusal, signature::signed_headers, wall_time},
+    parts::{headers, hex, proxy_error::ProxyError, signature::signed_headers, wall_time},
     state::{access::Action, cost::Probe, definition::Definition, instance::Instance, upstream::Upstream},
 };
 
@@ -97,7 +97,7 @@ pub struct AdmittedRequest {
 
 impl Call {
     /// Derives the request for the vendor and the parameters of the permit.
-    pub fn new(admitted: AdmittedRequest) -> Result<Box<Call>, Refusal> {
+    pub fn new(admitted: AdmittedRequest) -> Result<Box<Call>, ProxyError> {
         let AdmittedRequest { mut parts, head, route, instance, upload, definition, mut wait } = admitted;
         let upstream = &instance.upstream;
 
@@ -137,7 +137,7 @@ impl Call {
 
     /// Derives the call's permit parameters and route settings again from the resource's current definition.
     /// Returns whether a new definition has changed the permit parameters.
-    pub async fn refresh_params(&mut self) -> Result<bool, Refusal> {
+    pub async fn refresh_params(&mut self) -> Result<bool, ProxyError> {
         let upstream = &self.upstream;
         let instance = &self.instance;
         let current = instance.definition.refresh(&upstream.context.client, &instance.name);
@@ -230,7 +230,7 @@ impl Call {
     }
 
     /// Fails if the caller's Tollgate token was revoked while the call waited.
-    pub async fn check_token(&self) -> Result<(), Refusal> {
+    pub async fn check_token(&self) -> Result<(), ProxyError> {
         let Some(bearer) = &self.head.bearer else { return Ok(()) };
         let context = &self.upstream.context;
         let secret = Some(bearer.secret.clone());
@@ -282,7 +282,7 @@ impl Call {
     }
 
     /// Sleeps before a retry. Fails if the proxy shuts down.
-    pub async fn pause(&mut self, pause: Duration) -> Result<(), Refusal> {
+    pub async fn pause(&mut self, pause: Duration) -> Result<(), ProxyError> {
         if !pause.is_zero() {
             self.wait.unless_shutdown(sleep(pause)).await?;
             self.summary.waited += pause;

@@ -20,7 +20,7 @@ use super::{
     labels::{permit_labels, subject_by_credential},
 };
 use crate::{
-    parts::{headers::media_type, refusal::Refusal},
+    parts::{headers::media_type, proxy_error::ProxyError},
     state::{
         cost::{LlmCall, QueryShape},
         definition::Definition,
@@ -97,7 +97,7 @@ impl CallParams {
         upload: &Upload,
         definition: Arc<Definition>,
         mut route: Match,
-    ) -> Result<CallParams, Refusal> {
+    ) -> Result<CallParams, ProxyError> {
         let upstream = &instance.upstream;
 
         treat_mutation_as_write(&mut route.settings, upload);

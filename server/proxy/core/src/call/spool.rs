@@ -32,8 +32,8 @@ use crate::parts::{
     body::{Body, Buffered},
     capacity::Reservation,
     leaks::{self, TokenScanner},
+    proxy_error::ProxyError,
     reason::Reason,
-    refusal::Refusal,
 };
 
 /// How many bytes are read from the file at a time.
@@ -61,7 +61,7 @@ struct Progress {
     /// How many bytes at the start of the file may be sent to the vendor.
     readable: u64,
     /// Set when the upload ends: its trailers if it is complete, or the error if it failed.
-    end: Option<Result<Option<HeaderMap>, Refusal>>,
+    end: Option<Result<Option<HeaderMap>, ProxyError>>,
 }
 
 /// Creates a file in `directory`, or else in the system's temporary directory.
@@ -108,7 +108,7 @@ impl Spool {
     }
 
     /// The error that prevents sending the body, if the upload has already failed.
-    pub fn failure(&self) -> Option<Refusal> {
+    pub fn failure(&self) -> Option<ProxyError> {
         self.progress.borrow().end.clone()?.err()
     }
 
@@ -127,7 +127,7 @@ impl Spool {
             let has_progressed = |progress: &Progress| progress.readable > offset || progress.end.is_some();
             let Progress { readable, end } = spool.progress.wait_for(has_progressed).await?.clone();
             let trailers = match end {
-                Some(outcome) => outcome.map_err(|refusal| refusal.message)?,
+                Some(outcome) => outcome.map_err(|error| error.message)?,
                 None => None,
             };
             // Without new bytes, the wait has ended because the upload is complete.
@@ -150,7 +150,7 @@ async fn copy(
     file: &Arc<File>,
     space: &mut Reservation,
     progress: &watch::Sender<Progress>,
-) -> Result<Option<HeaderMap>, Refusal> {
+) -> Result<Option<HeaderMap>, ProxyError> {
     let mut written = 0;
     let mut scanner = TokenScanner::default();
     let trailers = loop {
@@ -188,10 +188,10 @@ async fn read_at(file: Arc<File>, offset: u64, length: u64) -> Result<Bytes, Box
     Ok(task.await??)
 }
 
-async fn write_at(file: Arc<File>, offset: u64, data: Bytes) -> Result<(), Refusal> {
+async fn write_at(file: Arc<File>, offset: u64, data: Bytes) -> Result<(), ProxyError> {
     let task = spawn_blocking(move || file.write_all_at(&data, offset));
     let stored = task.await.unwrap_or_else(|error| Err(error.into()));
     stored.map_err(|error| {
-        Refusal::unavailable(Reason::Overloaded, format!("the upload cannot be stored: {error}"))
+        ProxyError::unavailable(Reason::Overloaded, format!("the upload cannot be stored: {error}"))
     })
 }

@@ -9,8 +9,8 @@ use tollgate_client::v1::LimitUsage;
 use tollgate_vendors::verdict::Cause;
 
 use crate::{
-    parts::{body::Body, refusal::Refusal},
-    state::health::{Counts, Failure, Source},
+    parts::{body::Body, proxy_error::ProxyError},
+    state::health::{Counts, FailureClass, Source},
 };
 
 const SOURCE: HeaderName = HeaderName::from_static("tollgate-source");
@@ -65,26 +65,24 @@ impl Summary {
         }
     }
 
-    /// Records the call in the metrics, and adds the proxy's headers to its response. A `Refusal` is the
+    /// Records the call in the metrics, and adds the proxy's headers to its response. A `ProxyError` is the
     /// proxy's own error, and becomes the response.
     pub(crate) fn close(
         &mut self,
-        answer: Result<Response<Body>, Refusal>,
+        answer: Result<Response<Body>, ProxyError>,
         counts: &Counts,
         arrived: Instant,
     ) -> Response<Body> {
         let failure = match &answer {
-            Ok(response) => Failure::of_response(self.source, response.status(), self.cause),
-            Err(refusal) => Some(Failure::Refused {
-                status: refusal.status,
-                reason: refusal.reason,
-                cause: refusal.cause,
-            }),
+            Ok(response) => FailureClass::of_response(self.source, response.status(), self.cause),
+            Err(error) => {
+                Some(FailureClass::Refused { status: error.status, reason: error.reason, cause: error.cause })
+            }
         };
-        let mut response = answer.unwrap_or_else(|refusal| {
+        let mut response = answer.unwrap_or_else(|error| {
             self.source = Source::Proxy;
-            self.error = Some(refusal.reason.code());
-            refusal.into_response()
+            self.error = Some(error.reason.code());
+            error.into_response()
         });
         self.took = arrived.elapsed();
         self.resource = counts.name.clone();

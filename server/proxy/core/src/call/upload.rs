@@ -26,8 +26,8 @@ use crate::{
         capacity::Reservation,
         headers::{expects_continue, media_type},
         leaks,
+        proxy_error::ProxyError,
         reason::Reason,
-        refusal::Refusal,
     },
     state::context::Context,
 };
@@ -109,7 +109,7 @@ impl Upload {
         headers: &mut HeaderMap,
         callers_token: Option<&str>,
         route: &Match,
-    ) -> Result<Upload, Refusal> {
+    ) -> Result<Upload, ProxyError> {
         let length = body.size_hint().exact();
         let capacities = &context.capacities;
         let buffer = BufferKind::choose(route, length);
@@ -130,7 +130,7 @@ impl Upload {
         }
         if !may_be_stream && Instant::now() >= deadline {
             let message = "the body of the request did not arrive within 30 s";
-            return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, Reason::SlowRequest, message));
+            return Err(ProxyError::new(StatusCode::REQUEST_TIMEOUT, Reason::SlowRequest, message));
         }
 
         // The body is not all in memory, so it goes to disk.
@@ -153,7 +153,7 @@ impl Upload {
         headers: &mut HeaderMap,
         callers_token: Option<&str>,
         mut memory: Reservation,
-    ) -> Result<Upload, Refusal> {
+    ) -> Result<Upload, ProxyError> {
         if let Some(trailers) = body.trailers() {
             leaks::check_trailers(trailers)?;
         }
@@ -181,7 +181,7 @@ impl Upload {
     }
 
     /// Measures the LLM prompt in a body that is on disk, and so waits until all of it has arrived.
-    pub async fn measure_spooled(&mut self, usage: Arc<UsageForm>) -> Result<(), Refusal> {
+    pub async fn measure_spooled(&mut self, usage: Arc<UsageForm>) -> Result<(), ProxyError> {
         if matches!(self.content, Content::Spooled(_)) {
             let mut reader = PromptReader::new(usage);
             self.scan(|data| reader.feed(data)).await?;
@@ -191,7 +191,7 @@ impl Upload {
     }
 
     /// Passes a body in memory or on disk to `visit`, piece by piece.
-    pub async fn scan(&self, mut visit: impl FnMut(&[u8])) -> Result<(), Refusal> {
+    pub async fn scan(&self, mut visit: impl FnMut(&[u8])) -> Result<(), ProxyError> {
         let Content::Spooled(spool) = &self.content else {
             if let Some(data) = self.data() {
                 visit(data);
@@ -245,7 +245,7 @@ impl Upload {
     }
 
     /// The error that prevents sending the body, if the upload has already failed.
-    pub fn failure(&self) -> Option<Refusal> {
+    pub fn failure(&self) -> Option<ProxyError> {
         match &self.content {
             Content::Spooled(spool) => spool.failure(),
             Content::Whole(_) | Content::Unread(_) => None,
@@ -287,7 +287,7 @@ fn start_spooling(
     body: Buffered,
     length: u64,
     delay: Duration,
-) -> Result<Content, Refusal> {
+) -> Result<Content, ProxyError> {
     if length > SPOOL_BYTES_MAX {
         return Ok(Content::Unread(body));
     }
@@ -308,12 +308,12 @@ fn start_spooling(
 }
 
 /// The error for a request whose body ends too early.
-pub fn body_aborted() -> Refusal {
-    Refusal::invalid("the body of the request broke off")
+pub fn body_aborted() -> ProxyError {
+    ProxyError::invalid("the body of the request broke off")
 }
 
-pub(super) fn no_room() -> Refusal {
-    Refusal::unavailable(
+pub(super) fn no_room() -> ProxyError {
+    ProxyError::unavailable(
         Reason::Overloaded,
         "no space is left for request bodies; send fewer calls at a time",
     )

@@ -16,7 +16,7 @@ use tollgate_definitions::duration;
 use tollgate_vendors::route;
 
 use crate::{
-    parts::{headers::text, reason::Reason, refusal::Refusal},
+    parts::{headers::text, proxy_error::ProxyError, reason::Reason},
     state::{
         upstream::Upstream,
         waiting::{Caller, DECISION_TIME, longest_similar},
@@ -81,7 +81,7 @@ impl Wait {
         request: &Parts,
         arrived: Instant,
         background: Option<BackgroundWait>,
-    ) -> Result<Wait, Refusal> {
+    ) -> Result<Wait, ProxyError> {
         let job_id =
             request.headers.get("tollgate-job-id").filter(|id| !id.is_empty() && background.is_none());
         Ok(Wait {
@@ -167,19 +167,23 @@ impl Wait {
 
     /// Awaits the future `phase`, which must enforce the call's deadline itself. Fails if the proxy shuts
     /// down.
-    pub async fn unless_shutdown<T>(&self, phase: impl Future<Output = T>) -> Result<T, Refusal> {
+    pub async fn unless_shutdown<T>(&self, phase: impl Future<Output = T>) -> Result<T, ProxyError> {
         self.counted_after(COUNTS_AFTER, phase).await
     }
 
     /// Like [`unless_shutdown`](Wait::unless_shutdown), but the metrics count the call as waiting
     /// immediately. Use it for waits in the cluster's queue.
-    pub async fn in_queue<T>(&self, phase: impl Future<Output = T>) -> Result<T, Refusal> {
+    pub async fn in_queue<T>(&self, phase: impl Future<Output = T>) -> Result<T, ProxyError> {
         self.counted_after(Duration::ZERO, phase).await
     }
 
     /// Awaits the future `phase` until the instant `end`. Returns `None` on timeout, and fails if the proxy
     /// shuts down.
-    pub async fn until<T>(&self, end: Instant, phase: impl Future<Output = T>) -> Result<Option<T>, Refusal> {
+    pub async fn until<T>(
+        &self,
+        end: Instant,
+        phase: impl Future<Output = T>,
+    ) -> Result<Option<T>, ProxyError> {
         let mut phase = pin!(phase);
         match phase.as_mut().now_or_never() {
             Some(done) => Ok(Some(done)),
@@ -189,7 +193,11 @@ impl Wait {
 
     /// Awaits `phase`, and counts the call as waiting after `delay`. Fails on shutdown, or if a background
     /// call is stopped.
-    async fn counted_after<T>(&self, delay: Duration, phase: impl Future<Output = T>) -> Result<T, Refusal> {
+    async fn counted_after<T>(
+        &self,
+        delay: Duration,
+        phase: impl Future<Output = T>,
+    ) -> Result<T, ProxyError> {
         let phase = pin!(phase);
         // This future counts the call as waiting, and completes only on a stop. Most phases complete
         // immediately, so that it is never polled, and creates no timer.
@@ -206,7 +214,7 @@ impl Wait {
         tokio::select! {
             biased;
             done = phase => Ok(done),
-            () = stopped => Err(Refusal::unavailable(Reason::ShuttingDown, "this proxy is stopping; call again")),
+            () = stopped => Err(ProxyError::unavailable(Reason::ShuttingDown, "this proxy is stopping; call again")),
         }
     }
 
@@ -250,7 +258,7 @@ impl Wait {
     /// Returns whether the call may go on: true if there is no estimate, or if the caller has stayed and so
     /// disproved it. Returns false if the call's deadline comes first, and immediately if the estimate is
     /// already confirmed.
-    pub async fn try_to_outlast_estimated_timeout(&self) -> Result<bool, Refusal> {
+    pub async fn try_to_outlast_estimated_timeout(&self) -> Result<bool, ProxyError> {
         let Some(caller) = self.caller else { return Ok(true) };
         let hang_ups = &self.upstream.hang_ups;
         if hang_ups.confirmed_timeout(caller).is_some() {
@@ -290,7 +298,7 @@ impl Drop for Wait {
 }
 
 impl StatedTimeouts {
-    fn read(headers: &HeaderMap) -> Result<StatedTimeouts, Refusal> {
+    fn read(headers: &HeaderMap) -> Result<StatedTimeouts, ProxyError> {
         let max_wait = text(headers, "tollgate-max-wait").map(parse_max_wait).transpose()?;
         let sdk_timeout = TIMEOUT_HEADERS.iter().filter_map(|name| parse_seconds(text(headers, name)?)).min();
         Ok(StatedTimeouts { max_wait, sdk_timeout })
@@ -309,11 +317,11 @@ impl StatedTimeouts {
 }
 
 /// Parses a number of seconds, or a duration with a unit as in `500ms`.
-fn parse_max_wait(value: &str) -> Result<Duration, Refusal> {
+fn parse_max_wait(value: &str) -> Result<Duration, ProxyError> {
     if let Some(wait) = parse_seconds(value) {
         return Ok(wait);
     }
-    duration::parse(value).map_err(|problem| Refusal::invalid(format!("Tollgate-Max-Wait: {problem}")))
+    duration::parse(value).map_err(|problem| ProxyError::invalid(format!("Tollgate-Max-Wait: {problem}")))
 }
 
 fn parse_seconds(value: &str) -> Option<Duration> {

@@ -21,7 +21,7 @@ use super::{
     invalidation::{Invalidation, is_uncached},
 };
 use crate::{
-    parts::{body::Body, refusal::Refusal},
+    parts::{body::Body, proxy_error::ProxyError},
     state::{cache::prefix, instance::Instance, waiting::DECISION_TIME},
 };
 
@@ -70,7 +70,7 @@ pub struct Write {
 impl Write {
     /// Stores a new `Write` in `call.sharing.write`, and announces it to the cluster unless it is known that
     /// no proxy caches.
-    pub async fn begin(call: &mut Call) -> Result<(), Refusal> {
+    pub async fn begin(call: &mut Call) -> Result<(), ProxyError> {
         let write = call.sharing.write.insert(Write {
             instance: call.instance.clone(),
             id: rand::random(),

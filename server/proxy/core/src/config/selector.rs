@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use super::is_segment;
-use crate::parts::refusal::Refusal;
+use crate::parts::proxy_error::ProxyError;
 
 const TENANT_BYTES_MAX: usize = 100;
 
@@ -47,11 +47,11 @@ impl Selection<'_> {
 
 /// Checks a tenant from a request. Capital letters are refused rather than converted, because some vendors'
 /// ids differ only in case, and two such tenants would share a credential.
-pub fn check_tenant(tenant: &str) -> Result<&str, Refusal> {
+pub fn check_tenant(tenant: &str) -> Result<&str, ProxyError> {
     if tenant.len() <= TENANT_BYTES_MAX && is_segment(tenant) {
         return Ok(tenant);
     }
-    Err(Refusal::invalid(format!(
+    Err(ProxyError::invalid(format!(
         "the tenant must follow the upstream's path, as in /hubspot/4711/PATH: \
          up to {TENANT_BYTES_MAX} lower-case letters, digits, `.`, `_` and `-`, beginning with a letter or a digit"
     )))

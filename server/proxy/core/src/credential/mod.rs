@@ -23,7 +23,7 @@ use tollgate_vendors::{
 pub use self::{
     mask::{Mask, MaskedBody},
     oauth::{
-        Grant, GrantFile, GrantId, GrantTable, Grants, LockedRow, Owner, Record, RowLock, Trigger,
+        GrantFile, GrantId, GrantTable, Grants, LockedRow, OAuthGrant, Owner, Record, RowLock, Trigger,
         VaultError, read_key,
     },
     tenant_secrets::{hashes_of_files, lacks_secrets},
@@ -36,7 +36,7 @@ use crate::{
     connection::TlsConfigBuilder,
     parts::{
         headers::{CREDENTIALS, text},
-        refusal::Refusal,
+        proxy_error::ProxyError,
     },
 };
 
@@ -51,7 +51,7 @@ struct Credential {
 
 enum CredentialSource {
     Secret(Secret),
-    OAuth(Arc<Grant>),
+    OAuth(Arc<OAuthGrant>),
 }
 
 /// The result of adding a credential to a request.
@@ -65,7 +65,7 @@ pub struct AttachedCredential {
 
 /// An OAuth access token that a call was sent with.
 pub struct UsedToken {
-    pub grant: Arc<Grant>,
+    pub grant: Arc<OAuthGrant>,
     pub token: Arc<str>,
     /// Whether the token was loaded from storage rather than just issued.
     pub is_stored: bool,
@@ -73,9 +73,9 @@ pub struct UsedToken {
 
 /// Why a call cannot get its credential.
 pub enum CredentialError {
-    Misconfigured(Refusal),
+    Misconfigured(ProxyError),
     /// The grant has no valid access token at the moment.
-    AccessToken(Arc<Grant>),
+    AccessToken(Arc<OAuthGrant>),
 }
 
 impl Credentials {
@@ -167,7 +167,7 @@ impl Credentials {
     }
 
     /// The reason why a key has no valid access token, if there is such a key.
-    pub fn problem(&self) -> Option<Refusal> {
+    pub fn problem(&self) -> Option<ProxyError> {
         self.0.values().find_map(|credential| match &credential.source {
             CredentialSource::Secret(_) => None,
             CredentialSource::OAuth(grant) => grant.problem(),
@@ -202,7 +202,7 @@ impl Credentials {
         let placement = credential.placement.as_ref().or(preset_placement).unwrap_or(&default);
         let places_to_clear = rules.iter().map(|rule| &rule.placement);
         placement::replace(places_to_clear, placement, secret, target, headers).map_err(|error| {
-            CredentialError::Misconfigured(Refusal::invalid(format!(
+            CredentialError::Misconfigured(ProxyError::invalid(format!(
                 "the credential cannot be added: {error}"
             )))
         })?;
@@ -298,8 +298,8 @@ pub fn credential_rules(preset: Option<&Preset>) -> &[CredentialRule] {
     Presets::embedded().get(&preset.vendor).map_or(&[], |built_in| &built_in.credential)
 }
 
-fn unknown_key(key: &str) -> Refusal {
-    Refusal::misconfigured(match key {
+fn unknown_key(key: &str) -> ProxyError {
+    ProxyError::misconfigured(match key {
         "" => "the resource has no `keys`: add them, or give one credential without a `key`".to_owned(),
         key => format!("no credential has the key {key:?}: give one for each of the resource's `keys`"),
     })

@@ -15,7 +15,7 @@ use tollgate_client::{Answer, Observation, SharedResult};
 use tollgate_vendors::verdict::{Cause, CredentialFault, Judgement, Reach, Verdict};
 
 use super::{
-    failure::Failure,
+    failure::AttemptFailure,
     judge::{AccessTokenStatus, judge_and_record},
     retry::{self, Next, Situation},
 };
@@ -24,8 +24,8 @@ use crate::{
         Call,
         history::{FailedAttempt, Rejected, Trace},
     },
-    credential::Grant,
-    parts::{body::Buffered, reason::Reason, refusal::Refusal},
+    credential::OAuthGrant,
+    parts::{body::Buffered, proxy_error::ProxyError, reason::Reason},
     phase::{
         acquire::{self, Acquired, Ticket, credit},
         meter::{ErrorSearch, Meter},
@@ -61,9 +61,9 @@ pub enum Attempt {
     Served(Exchange),
     /// The vendor has responded with an error, or not at all. The caller gets this result unless the call is
     /// retried.
-    Failed(Result<Exchange, Refusal>, Box<Failure>),
+    Failed(Result<Exchange, ProxyError>, Box<AttemptFailure>),
     /// The call was not sent, and cannot be sent now.
-    Unsent(Refusal),
+    Unsent(ProxyError),
     /// The vendor has not performed the call. Make the next attempt after this pause.
     RetryAfter(Duration),
 }
@@ -80,10 +80,10 @@ impl Attempts {
                 tokio::select! {
                     biased;
                     acquired = acquire::wait(call, connection_demand) => acquired,
-                    Some(refusal) = OptionFuture::from(unreachable) => Err(refusal),
+                    Some(error) = OptionFuture::from(unreachable) => Err(error),
                 }
             }
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         };
         Box::pin(self.send_or_serve_cached(call, acquired, journal)).await
     }
@@ -93,13 +93,13 @@ impl Attempts {
     async fn send_or_serve_cached(
         &mut self,
         call: &mut Call,
-        acquired: Result<Acquired, Refusal>,
+        acquired: Result<Acquired, ProxyError>,
         mut journal: Option<&mut (dyn Journal + '_)>,
     ) -> Attempt {
         let mut ticket = match acquired {
             Ok(Acquired::Granted(ticket)) => ticket,
             Ok(Acquired::Cached(result)) => return serve_cached(call, result).await,
-            Err(refusal) => return self.give_up(call, refusal),
+            Err(error) => return self.give_up(call, error),
         };
 
         // Check what the cluster supports. From version 0.5.0, it can keep the concurrency slots of a call
@@ -110,7 +110,7 @@ impl Attempts {
         let sent_at = call.wait.sent_at.take();
         let trace = if takes_named_retries && sent_at.is_some() { Trace::CallId } else { Trace::None };
 
-        let (failure, refusal) = match sent {
+        let (failure, error) = match sent {
             // The vendor has seen this signature before. The caller gets the earlier response, and signs
             // again.
             SendOutcome::Answered(response)
@@ -120,7 +120,7 @@ impl Attempts {
             {
                 Box::pin(ticket.end_unreported()).await;
                 let spent =
-                    Attempt::Unsent(Refusal::invalid("the call's OAuth 1 signature was already used"));
+                    Attempt::Unsent(ProxyError::invalid("the call's OAuth 1 signature was already used"));
                 return self.fallback_result.take().map_or(spent, |failed| *failed);
             }
             SendOutcome::Answered(response) => {
@@ -145,20 +145,20 @@ impl Attempts {
                 }
                 return Attempt::Served(Exchange { response, ticket: Some(ticket), shared_result: None });
             }
-            SendOutcome::Failed(observation, refusal) => {
+            SendOutcome::Failed(observation, error) => {
                 let holds_slots = keeps_unanswered_slots && observation == Observation::Unanswered;
-                let mut failure = Failure::unanswered(call, observation);
+                let mut failure = AttemptFailure::unanswered(call, observation);
                 failure.trace = if holds_slots { Trace::Slots } else { trace };
-                (failure, record_refusal(call, refusal))
+                (failure, record_error(call, error))
             }
             // The vendor's TLS certificate is not trusted, which a retry would not change.
-            SendOutcome::Untrusted(refusal) => {
+            SendOutcome::Untrusted(error) => {
                 Box::pin(ticket.fail(&Observation::Unreached, call.id())).await;
-                return Attempt::Unsent(record_refusal(call, refusal));
+                return Attempt::Unsent(record_error(call, error));
             }
-            SendOutcome::NotSent(refusal) => {
+            SendOutcome::NotSent(error) => {
                 Box::pin(ticket.give_back()).await;
-                return self.give_up(call, refusal);
+                return self.give_up(call, error);
             }
             SendOutcome::NoAccessToken(grant) => {
                 return Box::pin(self.wait_for_token(call, ticket, grant)).await;
@@ -168,7 +168,7 @@ impl Attempts {
                 return self.handle_late_permit(call);
             }
         };
-        Box::pin(self.report_failure(call, ticket, Err(refusal), failure)).await
+        Box::pin(self.report_failure(call, ticket, Err(error), failure)).await
     }
 
     /// Handles an error response of the vendor. Retries at once if a new OAuth access token or another key
@@ -178,7 +178,7 @@ impl Attempts {
         call: &mut Call,
         ticket: Box<Ticket>,
         response: Response<Buffered>,
-        mut failure: Box<Failure>,
+        mut failure: Box<AttemptFailure>,
         token_status: AccessTokenStatus,
     ) -> Attempt {
         if let Some(mut meter) = meter_refused_batch(call, &response, &failure.judgement) {
@@ -205,23 +205,28 @@ impl Attempts {
     }
 
     /// Ends an attempt that cannot be sent. Returns the previous attempt's failure if one was kept, and
-    /// otherwise `refusal`.
-    fn give_up(&mut self, call: &Call, refusal: Refusal) -> Attempt {
-        let refusal = record_refusal(call, refusal);
-        self.fallback_result.take().map_or(Attempt::Unsent(refusal), |failed| *failed)
+    /// otherwise `error`.
+    fn give_up(&mut self, call: &Call, error: ProxyError) -> Attempt {
+        let error = record_error(call, error);
+        self.fallback_result.take().map_or(Attempt::Unsent(error), |failed| *failed)
     }
 
     /// Releases the permit of a call that has no access token, and waits for the refresh.
     /// `grant` is the OAuth authorization from which the access tokens come.
-    async fn wait_for_token(&mut self, call: &mut Call, ticket: Box<Ticket>, grant: Arc<Grant>) -> Attempt {
+    async fn wait_for_token(
+        &mut self,
+        call: &mut Call,
+        ticket: Box<Ticket>,
+        grant: Arc<OAuthGrant>,
+    ) -> Attempt {
         let has_other_keys = keys_to_choose_from(call) > 1;
-        if has_other_keys && let Some(refusal) = grant.problem() {
+        if has_other_keys && let Some(error) = grant.problem() {
             // Report the key as rejected. Otherwise the cluster would keep choosing it, because it has the
             // most room.
             let mut judgement = call.judge(StatusCode::UNAUTHORIZED, &HeaderMap::new(), None);
             judgement.reach = Reach::All;
-            let failure = Failure::new(judgement, Observation::Answered(Answer::new(401)));
-            return self.report_failure(call, ticket, Err(refusal), failure).await;
+            let failure = AttemptFailure::new(judgement, Observation::Answered(Answer::new(401)));
+            return self.report_failure(call, ticket, Err(error), failure).await;
         }
         ticket.give_back().await;
         let began = Instant::now();
@@ -235,7 +240,7 @@ impl Attempts {
             Err(_) if has_other_keys && !call.wait.remaining().is_zero() && grant.problem().is_some() => {
                 Attempt::RetryAfter(Duration::ZERO)
             }
-            Err(refusal) => self.give_up(call, refusal),
+            Err(error) => self.give_up(call, error),
         }
     }
 
@@ -256,7 +261,7 @@ impl Attempts {
             return Attempt::RetryAfter(LATE_PAUSE);
         }
         let message = "permits are too old by the time that the call can be sent; raise `dispatch_tolerance`";
-        self.give_up(call, Refusal::unavailable(Reason::TooLate, message))
+        self.give_up(call, ProxyError::unavailable(Reason::TooLate, message))
     }
 
     /// Reports a failed attempt to the cluster, and decides whether to try another key.
@@ -264,8 +269,8 @@ impl Attempts {
         &mut self,
         call: &mut Call,
         ticket: Box<Ticket>,
-        result: Result<Exchange, Refusal>,
-        mut failure: Box<Failure>,
+        result: Result<Exchange, ProxyError>,
+        mut failure: Box<AttemptFailure>,
     ) -> Attempt {
         self.late_permits_in_row = 0;
         self.fallback_result = None;
@@ -288,7 +293,7 @@ impl Attempts {
 }
 
 /// Adds a failed attempt to the call's history, and gathers the facts for [`retry::decide`].
-fn record_and_decide(call: &mut Call, failure: &Failure, rejected: Option<Rejected>) -> Next {
+fn record_and_decide(call: &mut Call, failure: &AttemptFailure, rejected: Option<Rejected>) -> Next {
     let verdict = failure.judgement.verdict;
     call.history.push(FailedAttempt { rejected, ..FailedAttempt::new(verdict, failure.trace) });
     let first_refusal = call.history.attempts().iter().find(|attempt| attempt.verdict.cause == Cause::Limit);
@@ -327,7 +332,7 @@ async fn serve_cached(call: &mut Call, result: SharedResult) -> Attempt {
     // The caller's token may have been revoked during the wait.
     match call.check_token().await {
         Ok(()) => Attempt::Served(Exchange::without_permit(response)),
-        Err(refusal) => Attempt::Unsent(refusal),
+        Err(error) => Attempt::Unsent(error),
     }
 }
 
@@ -374,7 +379,7 @@ fn record_success(call: &Call, sent_at: Instant) {
 }
 
 /// Records an error for the upstream's health check, and returns it unchanged.
-fn record_refusal(call: &Call, refusal: Refusal) -> Refusal {
-    call.upstream.last_failure.record(&call.instance.name, &refusal);
-    refusal
+fn record_error(call: &Call, error: ProxyError) -> ProxyError {
+    call.upstream.last_failure.record(&call.instance.name, &error);
+    error
 }

@@ -4,19 +4,19 @@
 use http::Response;
 use tollgate_vendors::verdict::Judgement;
 
-use super::{Attempt, Attempts, Failure, begin, finish};
+use super::{Attempt, AttemptFailure, Attempts, begin, finish};
 use crate::{
     call::Call,
-    parts::{body::Body, refusal::Refusal},
+    parts::{body::Body, proxy_error::ProxyError},
     phase::send::{Exchange, Journal},
 };
 
 /// The result of [`attempt_once`].
 pub struct AttemptResult {
     /// The response, or the proxy's error if there is none.
-    pub answer: Result<Response<Body>, Refusal>,
+    pub answer: Result<Response<Body>, ProxyError>,
     /// Set if the attempt has failed.
-    pub failure: Option<Box<Failure>>,
+    pub failure: Option<Box<AttemptFailure>>,
     /// The classification of the response if it is a redirect. It is computed before relaying rewrites the
     /// `Location` header.
     pub redirect_judgement: Option<Judgement>,
@@ -33,7 +33,7 @@ pub async fn attempt_once(call: &mut Call, journal: &mut dyn Journal) -> Attempt
     let (exchange, failure) = loop {
         match attempts.next(call, Some(&mut *journal)).await {
             Attempt::Served(exchange) => break (Ok(exchange), None),
-            Attempt::Unsent(refusal) => break (Err(refusal), None),
+            Attempt::Unsent(error) => break (Err(error), None),
             Attempt::Failed(result, failure) => break (result, Some(failure)),
             // This is no failure: the vendor has not performed the call, which only needs a new permit or
             // credential.
@@ -42,8 +42,8 @@ pub async fn attempt_once(call: &mut Call, journal: &mut dyn Journal) -> Attempt
                     journal.not_performed().await?;
                     call.pause(pause).await
                 };
-                if let Err(refusal) = prepare_next_attempt.await {
-                    break (Err(refusal), None);
+                if let Err(error) = prepare_next_attempt.await {
+                    break (Err(error), None);
                 }
             }
         }

@@ -5,14 +5,14 @@ use http::{HeaderName, HeaderValue, Response, StatusCode};
 use super::{Attempt, Attempts, begin, finish, retry::Next};
 use crate::{
     call::Call,
-    parts::{body::Body, refusal::Refusal},
+    parts::{body::Body, proxy_error::ProxyError},
     phase::send::Exchange,
 };
 
 /// Takes a call through all its phases, including retries, and returns the response for its caller.
 ///
 /// Large futures are boxed, so that a waiting call holds only the memory of its current step.
-pub async fn perform(call: &mut Call) -> Result<Response<Body>, Refusal> {
+pub async fn perform(call: &mut Call) -> Result<Response<Body>, ProxyError> {
     // The cache or an identical call may provide the response, so that no attempt is needed.
     if let Some(response) = begin(call).await? {
         return Ok(response);
@@ -25,15 +25,15 @@ pub async fn perform(call: &mut Call) -> Result<Response<Body>, Refusal> {
 
 /// Makes attempts until one succeeds or no retry is allowed. If a retry cannot be sent, for example because
 /// the deadline has passed, returns the result of the last failed attempt.
-async fn attempt_until_final(call: &mut Call) -> Result<Exchange, Refusal> {
+async fn attempt_until_final(call: &mut Call) -> Result<Exchange, ProxyError> {
     let mut attempts = Attempts::default();
     let mut last_failed_result = None;
-    let refusal = loop {
+    let error = loop {
         // Only stored calls record their attempts in a journal.
         let journal = None;
         let pause = match attempts.next(call, journal).await {
             Attempt::Served(exchange) => return Ok(mark_if_already_deleted(call, exchange)),
-            Attempt::Unsent(refusal) => break refusal,
+            Attempt::Unsent(error) => break error,
             Attempt::RetryAfter(pause) => pause,
             Attempt::Failed(mut result, failure) => {
                 if failure.next == Next::GiveUp {
@@ -44,17 +44,17 @@ async fn attempt_until_final(call: &mut Call) -> Result<Exchange, Refusal> {
                 pause
             }
         };
-        if let Err(refusal) = call.pause(pause).await {
-            break refusal;
+        if let Err(error) = call.pause(pause).await {
+            break error;
         }
     };
-    last_failed_result.map_or(Err(refusal), |result| *result)
+    last_failed_result.map_or(Err(error), |result| *result)
 }
 
 /// Tells the caller's SDK not to retry, so that its retries do not multiply with the proxy's. Sets the header
 /// that the preset names, and always `x-should-retry`, which the SDKs of OpenAI, Anthropic and many other
 /// vendors obey.
-fn stop_sdk_retries(call: &mut Call, result: &mut Result<Exchange, Refusal>) {
+fn stop_sdk_retries(call: &mut Call, result: &mut Result<Exchange, ProxyError>) {
     let preset_header = call.params.preset.as_ref().and_then(|preset| preset.should_retry_header.clone());
     for name in preset_header.into_iter().chain([HeaderName::from_static("x-should-retry")]) {
         match result {

@@ -17,7 +17,7 @@ use crate::call::{Call, history::Trace};
 const BACKOFF_BASE: Duration = Duration::from_millis(400);
 
 /// A failed attempt, whose permit has been released.
-pub struct Failure {
+pub struct AttemptFailure {
     /// The proxy's classification of the failure: its cause, and whether the vendor has performed the call.
     pub judgement: Judgement,
     /// Whether the response's `Retry-After` was kept from the cluster, so that the code that runs the call
@@ -34,9 +34,9 @@ pub struct Failure {
     pub(super) next: Next,
 }
 
-impl Failure {
-    pub(super) fn new(judgement: Judgement, observation: Observation) -> Box<Failure> {
-        Box::new(Failure {
+impl AttemptFailure {
+    pub(super) fn new(judgement: Judgement, observation: Observation) -> Box<AttemptFailure> {
+        Box::new(AttemptFailure {
             judgement,
             backs_off_alone: false,
             observation,
@@ -47,7 +47,7 @@ impl Failure {
     }
 
     /// An attempt that has ended without a response.
-    pub(super) fn unanswered(call: &Call, observation: Observation) -> Box<Failure> {
+    pub(super) fn unanswered(call: &Call, observation: Observation) -> Box<AttemptFailure> {
         // Translate the client library's `Observation` into `Observed`, the input of the proxy's own
         // classification.
         let observed =
@@ -57,7 +57,7 @@ impl Failure {
         if observation == Observation::Failed {
             judgement.verdict.cause = Cause::Call;
         }
-        Failure::new(judgement, observation)
+        AttemptFailure::new(judgement, observation)
     }
 
     /// Adopts the cluster's verdict on a rate limit error, which this proxy may not recognize if it lacks the

@@ -7,7 +7,7 @@ use http::Response;
 use tollgate_client::Observation;
 use tollgate_vendors::verdict::{Cause, CredentialFault, Judgement, Reach, Verdict};
 
-use super::failure::Failure;
+use super::failure::AttemptFailure;
 use crate::{call::Call, parts::body::Buffered, phase::send::read};
 
 /// The effect of a response on the OAuth access token that the request was sent with.
@@ -25,7 +25,7 @@ pub fn judge_and_record(
     call: &mut Call,
     response: &Response<Buffered>,
     backs_off_alone: bool,
-) -> Option<(Box<Failure>, AccessTokenStatus)> {
+) -> Option<(Box<AttemptFailure>, AccessTokenStatus)> {
     // `failed_answer` is the report for the cluster, and is set only if the attempt has failed.
     let (judgement, failed_answer) = read::judge(call, response, backs_off_alone);
     let has_rejected_records = judgement.records.is_some();
@@ -37,7 +37,7 @@ pub fn judge_and_record(
     count_records(call, &judgement);
     let token_status = report_to_grant(call, &judgement);
     let answer = failed_answer?;
-    let mut failure = Failure::new(judgement, Observation::Answered(answer));
+    let mut failure = AttemptFailure::new(judgement, Observation::Answered(answer));
     failure.backs_off_alone = backs_off_alone && !read::is_wait_shared(&failure.judgement);
     Some((failure, token_status))
 }

@@ -27,11 +27,11 @@ use tokio::time::Instant;
 pub use self::{
     access_log::{ACCESS_LOG, AccessLogEntry},
     attempt::{Attempt, Attempts},
-    failure::Failure,
+    failure::AttemptFailure,
 };
 use crate::{
     call::{Call, Summary, Write},
-    parts::{body::Body, refusal::Refusal},
+    parts::{body::Body, proxy_error::ProxyError},
     phase::{
         relay::{Streamed, relay},
         send::Exchange,
@@ -42,7 +42,7 @@ use crate::{
 
 /// Prepares a call for its attempts. Returns a response if the cache or an identical call provides one, so no
 /// attempt is needed.
-pub async fn begin(call: &mut Call) -> Result<Option<Response<Body>>, Refusal> {
+pub async fn begin(call: &mut Call) -> Result<Option<Response<Body>>, ProxyError> {
     let shared_response = if call.only_reads() {
         Box::pin(share::find(call)).await?
     } else {
@@ -61,8 +61,8 @@ pub async fn begin(call: &mut Call) -> Result<Option<Response<Body>>, Refusal> {
 /// Turns the result of a call's last attempt into its response.
 pub async fn finish(
     call: &mut Call,
-    mut exchange: Result<Exchange, Refusal>,
-) -> Result<Response<Body>, Refusal> {
+    mut exchange: Result<Exchange, ProxyError>,
+) -> Result<Response<Body>, ProxyError> {
     // For a read, share the response with the cache and with identical calls that wait.
     let Some(mut write) = call.sharing.write.take() else {
         share::publish(call, exchange.as_mut().ok()).await;
@@ -83,9 +83,9 @@ pub async fn finish(
             repeat::remember(call, copy.zip(cache_version)).await;
             Ok(response)
         }
-        Err(refusal) => {
+        Err(error) => {
             write.end().await;
-            Err(refusal)
+            Err(error)
         }
     }
 }
@@ -94,7 +94,7 @@ pub async fn finish(
 /// response.
 pub fn conclude(
     upstream: &Upstream,
-    (answer, mut summary): (Result<Response<Body>, Refusal>, Summary),
+    (answer, mut summary): (Result<Response<Body>, ProxyError>, Summary),
     log_entry: AccessLogEntry,
     arrived: Instant,
 ) -> (Response<Body>, Summary) {

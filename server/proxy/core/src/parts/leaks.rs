@@ -13,8 +13,8 @@ use percent_encoding::percent_decode;
 
 use super::{
     headers::{CREDENTIALS, text},
+    proxy_error::ProxyError,
     reason::Reason,
-    refusal::Refusal,
 };
 
 /// A Tollgate token consists of this prefix and 32 random bytes in base64url.
@@ -68,7 +68,7 @@ fn find_token(text: &[u8]) -> Option<&str> {
 }
 
 /// Removes the caller's token from a request's headers and query, and returns it.
-pub fn take_token(request: &mut Parts) -> Result<Option<String>, Refusal> {
+pub fn take_token(request: &mut Parts) -> Result<Option<String>, ProxyError> {
     let in_headers = take_from_headers(&mut request.headers);
     let in_query = take_from_query(&mut request.uri, in_headers.as_deref())?;
     Ok(in_query.or(in_headers))
@@ -93,7 +93,7 @@ pub fn take_from_headers(headers: &mut HeaderMap) -> Option<String> {
 
 /// Removes the query parameters that hold the caller's token, and returns that token. `known_token` is the
 /// token that was found in the headers, if any.
-fn take_from_query(uri: &mut Uri, known_token: Option<&str>) -> Result<Option<String>, Refusal> {
+fn take_from_query(uri: &mut Uri, known_token: Option<&str>) -> Result<Option<String>, ProxyError> {
     if has_token(uri.path().as_bytes()) {
         return Err(misplaced("path"));
     }
@@ -123,7 +123,7 @@ pub fn without_token(form: &str, known_token: Option<&str>) -> Option<(String, S
 
 /// Refuses a request that holds the proxy's own token. That may be the administrator's, which can have any
 /// form.
-pub fn check_lacks_secret(secret: &str, request: &Parts, body: &[u8]) -> Result<(), Refusal> {
+pub fn check_lacks_secret(secret: &str, request: &Parts, body: &[u8]) -> Result<(), ProxyError> {
     let is_found_by_its_form = find_token(secret.as_bytes()).is_some();
     if is_found_by_its_form || secret.len() < ADMINISTRATORS_TOKEN_BYTES_MIN {
         return Ok(());
@@ -136,12 +136,12 @@ pub fn check_lacks_secret(secret: &str, request: &Parts, body: &[u8]) -> Result<
     if request.headers.values().any(is_in_header) || is_in_encoded(target.as_bytes()) || is_in_encoded(body) {
         let message = "the request holds the administrator's token, which must not reach the vendor; \
                        use a token from `tollgate token create`";
-        return Err(Refusal::new(StatusCode::BAD_REQUEST, Reason::MisplacedToken, message));
+        return Err(ProxyError::new(StatusCode::BAD_REQUEST, Reason::MisplacedToken, message));
     }
     Ok(())
 }
 
-pub fn check_trailers(trailers: &HeaderMap) -> Result<(), Refusal> {
+pub fn check_trailers(trailers: &HeaderMap) -> Result<(), ProxyError> {
     if trailers.iter().any(|(name, value)| token_in_header(name, value).is_some()) {
         return Err(misplaced("trailer"));
     }
@@ -149,12 +149,12 @@ pub fn check_trailers(trailers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 /// The error for a token in a part of the request from which the proxy cannot remove it.
-pub fn misplaced(place: &str) -> Refusal {
+pub fn misplaced(place: &str) -> ProxyError {
     let message = format!(
         "the {place} of the request holds a Tollgate token, which must not reach the vendor; \
          send the token only as your API key in a header or the query, or in the header Tollgate-Token"
     );
-    Refusal::new(StatusCode::BAD_REQUEST, Reason::MisplacedToken, message)
+    ProxyError::new(StatusCode::BAD_REQUEST, Reason::MisplacedToken, message)
 }
 
 fn token_in_header(name: &HeaderName, value: &HeaderValue) -> Option<String> {

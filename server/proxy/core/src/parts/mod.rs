@@ -6,7 +6,7 @@ pub mod gzip;
 pub mod headers;
 pub mod leaks;
 pub mod linger;
-pub mod refusal;
+pub mod proxy_error;
 pub mod signature;
 
 use std::{fmt::Write, time::SystemTime};

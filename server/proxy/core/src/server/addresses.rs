@@ -15,8 +15,8 @@ use crate::{
     parts::{
         body::{Body, Buffered},
         leaks,
+        proxy_error::ProxyError,
         reason::Reason,
-        refusal::Refusal,
     },
     state::{
         access::Action, context::Context, definition::Definition, upstream::Upstream, upstreams::Upstreams,
@@ -36,7 +36,7 @@ pub async fn describe(
     upstreams: Arc<Upstreams>,
     name: String,
     mut headers: HeaderMap,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, ProxyError> {
     let deadline = Instant::now() + CLUSTER_WAIT;
     // Authenticate the caller. Require rights for `name` only if it is a complete resource name. If a model
     // or a tenant is still missing from it, the rights are checked on each later call.
@@ -44,8 +44,8 @@ pub async fn describe(
     let has_rights_for_name =
         match context.access.authorise(action, leaks::take_from_headers(&mut headers), deadline).await {
             Ok(_) => true,
-            Err(refusal) if refusal.reason == Reason::NotPermitted => false,
-            Err(refusal) => return Err(refusal),
+            Err(error) if error.reason == Reason::NotPermitted => false,
+            Err(error) => return Err(error),
         };
     let mut found = upstreams_serving(&upstreams, &name);
     found.retain(|(upstream, tenant)| {
@@ -89,7 +89,7 @@ fn upstreams_serving<'a>(upstreams: &'a Upstreams, name: &'a str) -> Vec<(&'a Up
 
 /// Lists the vendor origins for an upstream or one of its tenants, and the path at which the proxy serves
 /// them.
-async fn addresses(upstream: &Upstream, tenant: Option<&str>) -> Result<Addresses, Refusal> {
+async fn addresses(upstream: &Upstream, tenant: Option<&str>) -> Result<Addresses, ProxyError> {
     let tenant = tenant.map(check_tenant).transpose()?;
     let definition =
         timeout(CLUSTER_WAIT, upstream.definition.get(&upstream.context.client, upstream.resource()));
@@ -98,7 +98,7 @@ async fn addresses(upstream: &Upstream, tenant: Option<&str>) -> Result<Addresse
     let origins = vendor_origins(upstream, &definition, tenant);
     if origins.is_empty() {
         let example = upstream.resource().replace('*', "acme");
-        return Err(Refusal::invalid(format!(
+        return Err(ProxyError::invalid(format!(
             "the vendor's host does not say who the tenant is: name one tenant, as in {example}"
         )));
     }
@@ -142,7 +142,7 @@ fn vendor_origins(upstream: &Upstream, definition: &Definition, tenant: Option<&
     origins
 }
 
-fn unknown_upstream(upstreams: &Upstreams, name: &str, hides_names: bool) -> Refusal {
+fn unknown_upstream(upstreams: &Upstreams, name: &str, hides_names: bool) -> ProxyError {
     let known: Vec<_> =
         upstreams.iter().take(LISTED_UPSTREAMS_MAX).map(|upstream| upstream.resource()).collect();
     let message = if hides_names {
@@ -150,5 +150,5 @@ fn unknown_upstream(upstreams: &Upstreams, name: &str, hides_names: bool) -> Ref
     } else {
         format!("no upstream serves {name}; the proxy has {}", known.join(", "))
     };
-    Refusal::new(StatusCode::NOT_FOUND, Reason::UnknownUpstream, message)
+    ProxyError::new(StatusCode::NOT_FOUND, Reason::UnknownUpstream, message)
 }

@@ -11,12 +11,12 @@ use crate::{
     call::{AdmittedRequest, Call},
     config::UpstreamConfig,
     credential::GrantTable,
-    parts::{body::Body, refusal::Refusal},
+    parts::{body::Body, proxy_error::ProxyError},
     state::{context::Context, upstreams::Upstreams},
 };
 
 /// The future of a response.
-pub type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Refusal>>;
+pub type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, ProxyError>>;
 
 /// Produces the response to a call that the extension has taken over, instead of the proxy sending it to the
 /// vendor.
@@ -54,10 +54,10 @@ pub trait Extension: Send + Sync {
     ) -> ResponseFuture<'static>;
 
     /// Returns a handler to take over a call, or `None` to let the proxy send it now.
-    fn intercept(&self, request: &mut AdmittedRequest) -> Result<Option<Handler>, Refusal>;
+    fn intercept(&self, request: &mut AdmittedRequest) -> Result<Option<Handler>, ProxyError>;
 
     /// A problem that makes all upstreams unhealthy.
-    fn problem(&self) -> Option<Refusal>;
+    fn problem(&self) -> Option<ProxyError>;
 
     /// Updates the extension's gauges before a scrape.
     fn update_metrics(&self);

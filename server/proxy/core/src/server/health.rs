@@ -8,7 +8,7 @@ use tollgate_definitions::duration;
 
 use super::Proxy;
 use crate::{
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
     state::upstream::Upstream,
 };
 
@@ -55,7 +55,10 @@ impl Proxy {
 
 /// Describes a working upstream, or returns its problem. `proxy_problem` is a problem of the whole proxy. It
 /// comes from `Proxy::extension`, the hooks through which a higher crate adds deferred calls.
-pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>) -> Result<String, Refusal> {
+pub(super) fn check_upstream(
+    upstream: &Upstream,
+    proxy_problem: Option<ProxyError>,
+) -> Result<String, ProxyError> {
     let problem = upstream.definition.problem().or_else(|| upstream.credentials.as_ref()?.problem());
     let problem = problem.or(proxy_problem);
     if let Some(problem) = problem {
@@ -70,7 +73,7 @@ pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>
     let backlog = upstream.waiters.backlog();
     let seconds = |time: Duration| duration::format(Duration::from_secs(time.as_secs()));
     let queue = format!("{} waiting, the longest for {}", backlog.waiting, seconds(backlog.longest_wait));
-    let stalled = |why| Err(Refusal::unavailable(Reason::Stalled, format!("stalled: {why}")));
+    let stalled = |why| Err(ProxyError::unavailable(Reason::Stalled, format!("stalled: {why}")));
     // `blocked_for` is what remains of the wait of the last refused call. A wait without an end counts down
     // from `Duration::MAX`.
     let is_blocked_indefinitely = backlog.blocked_for > Duration::MAX / 2;
@@ -89,7 +92,7 @@ pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>
 
 /// Whether a failure concerns all calls of the upstream. With a template, such as `hubspot/*`, most failures
 /// concern only one tenant or model, unless all share the failing host or credential.
-fn concerns_all_calls(upstream: &Upstream, failure: &Refusal) -> bool {
+fn concerns_all_calls(upstream: &Upstream, failure: &ProxyError) -> bool {
     match failure.reason {
         Reason::ClusterUnavailable => true,
         Reason::VendorUnreachable => !upstream.origin.has_tenant(),

@@ -41,7 +41,7 @@ use crate::{
     call::{Call, Summary},
     config::{Settings, UpstreamConfig},
     driver::{AccessLogEntry, conclude, direct},
-    parts::{body::Body, headers::text, leaks, linger::linger, reason::Reason, refusal::Refusal},
+    parts::{body::Body, headers::text, leaks, linger::linger, proxy_error::ProxyError, reason::Reason},
     phase::admit::admit,
     state::{
         access::Action,
@@ -120,7 +120,7 @@ impl Proxy {
 
     /// Checks that the token in `headers` allows reading the whole cluster. A node requires the same
     /// permission for its metrics.
-    pub async fn admit_reader(&self, mut headers: HeaderMap) -> Result<(), Refusal> {
+    pub async fn admit_reader(&self, mut headers: HeaderMap) -> Result<(), ProxyError> {
         let secret = leaks::take_from_headers(&mut headers);
         self.context.access.authorise(Action::Monitor, secret, Instant::now()).await.map(drop)
     }
@@ -144,7 +144,7 @@ impl Proxy {
         request: Request<Body>,
         listen_port: ListenPort,
         caller: Option<IpAddr>,
-        admission: Result<(), Refusal>,
+        admission: Result<(), ProxyError>,
     ) -> impl Future<Output = (Response<Body>, Option<Summary>)> + Send + use<> {
         // If the proxy responds early, drain the body, so that the caller sees the response instead of a
         // broken pipe.
@@ -171,10 +171,10 @@ impl Proxy {
             Ok(Target::Extension { upstreams, is_dedicated }) => {
                 self.extension.serve(self.context.clone(), upstreams, is_dedicated, request)
             }
-            Err(refusal) => std::future::ready(Err(refusal)).boxed(),
+            Err(error) => std::future::ready(Err(error)).boxed(),
         };
-        let respond = |answer: Result<Response<Body>, Refusal>| {
-            let response = answer.unwrap_or_else(Refusal::into_response);
+        let respond = |answer: Result<Response<Body>, ProxyError>| {
+            let response = answer.unwrap_or_else(ProxyError::into_response);
             log_line.answered(&response, None);
             (response, None)
         };
@@ -183,7 +183,7 @@ impl Proxy {
 
     /// Decides which part of the proxy serves a request. A *dedicated* port or host name belongs to one
     /// upstream. Otherwise the path selects the upstream.
-    fn find_target(&self, request: &Request<Body>, listen_port: ListenPort) -> Result<Target, Refusal> {
+    fn find_target(&self, request: &Request<Body>, listen_port: ListenPort) -> Result<Target, ProxyError> {
         let upstreams = self.upstreams.read();
         // If callers need a token, the error for an unknown path must not list the upstreams.
         let hides_upstreams = self.context.settings.require_tokens;
@@ -212,7 +212,7 @@ impl Proxy {
             Err(_) if extension_claim.is_some() => {
                 Ok(Target::Extension { upstreams: upstreams.clone(), is_dedicated: false })
             }
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         }
     }
 
@@ -252,13 +252,11 @@ impl Proxy {
                         None => direct::perform(&mut call).await,
                     };
                     (
-                        answer.map_err(|refusal| call.instance.retry_schedule.stagger_retry_after(refusal)),
+                        answer.map_err(|error| call.instance.retry_schedule.stagger_retry_after(error)),
                         call.end(),
                     )
                 }
-                Err(refusal) => {
-                    (Err(upstream.retry_schedule.stagger_retry_after(refusal)), Summary::default())
-                }
+                Err(error) => (Err(upstream.retry_schedule.stagger_retry_after(error)), Summary::default()),
             };
             // Record the answer in the health check, the metrics and the access log, and turn an error into a
             // response.
@@ -293,31 +291,31 @@ fn base_path(request: &Request<Body>) -> &str {
     text(request.headers(), "tollgate-base-path").filter(is_path_prefix).unwrap_or(path)
 }
 
-fn refuse_malformed(request: &Request<Body>) -> Result<(), Refusal> {
+fn refuse_malformed(request: &Request<Body>) -> Result<(), ProxyError> {
     refuse_unsupported(request)?;
     let hosts = request.headers().get_all(HOST).iter().count();
     if hosts > 1 || (hosts == 0 && request.version() == Version::HTTP_11) {
-        return Err(Refusal::invalid("Host: a request must have this header once"));
+        return Err(ProxyError::invalid("Host: a request must have this header once"));
     }
     // The host's length is bounded because each rewritten link in the response repeats it.
     let length_in_uri = request.uri().authority().map_or(0, |host| host.as_str().len());
     let length_in_header = request.headers().get(HOST).map_or(0, |host| host.len());
     if length_in_uri.max(length_in_header) > HOST_BYTES_MAX {
-        return Err(Refusal::invalid(format!("Host: must have at most {HOST_BYTES_MAX} bytes")));
+        return Err(ProxyError::invalid(format!("Host: must have at most {HOST_BYTES_MAX} bytes")));
     }
     Ok(())
 }
 
 /// Rejects the kinds of requests that the proxy does not support: tunnels, forward proxy requests, and
 /// `TRACE`.
-fn refuse_unsupported(request: &Request<Body>) -> Result<(), Refusal> {
+fn refuse_unsupported(request: &Request<Body>) -> Result<(), ProxyError> {
     let upgrades = request.headers().get_all(UPGRADE).iter().filter_map(|value| value.to_str().ok());
     let is_websocket = upgrades.into_iter().any(|value| value.to_ascii_lowercase().contains("websocket"));
     if is_websocket {
         // Programs that can do without a WebSocket fall back to HTTP on this status.
         let problem = "WebSocket is not supported, because the proxy cannot count calls inside a tunnel; \
                        set the program to send plain HTTP requests to this vendor";
-        return Err(Refusal::new(StatusCode::UPGRADE_REQUIRED, Reason::NotSupported, problem));
+        return Err(ProxyError::new(StatusCode::UPGRADE_REQUIRED, Reason::NotSupported, problem));
     }
     let problem = if request.method() == Method::CONNECT {
         "CONNECT is not supported, because the proxy cannot count calls inside a tunnel; \
@@ -329,5 +327,5 @@ fn refuse_unsupported(request: &Request<Body>) -> Result<(), Refusal> {
     } else {
         return Ok(());
     };
-    Err(Refusal::new(StatusCode::NOT_IMPLEMENTED, Reason::NotSupported, problem))
+    Err(ProxyError::new(StatusCode::NOT_IMPLEMENTED, Reason::NotSupported, problem))
 }

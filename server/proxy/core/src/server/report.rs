@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::{Proxy, health};
 use crate::{
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
     state::{instances::Instances, upstream::Upstream},
     tenant::{has_refresh_token, maintain_grants_once},
 };
@@ -154,7 +154,11 @@ impl Proxy {
 
 /// Collects an upstream's statistics since the last report, and starts a new period. `room` is the number of
 /// failing tenants that still fit into the report, and is reduced by the number that this upstream adds.
-fn upstream_report(instances: &Instances, proxy_problem: Option<Refusal>, room: &mut usize) -> ProxyUpstream {
+fn upstream_report(
+    instances: &Instances,
+    proxy_problem: Option<ProxyError>,
+    room: &mut usize,
+) -> ProxyUpstream {
     let upstream = &instances.upstream;
     let failing = instances.failing_tenants();
     let mut failing_tenants = Vec::new();
@@ -198,7 +202,7 @@ fn upstream_report(instances: &Instances, proxy_problem: Option<Refusal>, room: 
 }
 
 /// The exact cause of a failed health check, or else a warning about an upstream that passes the check.
-fn cause_for_alerts(upstream: &Upstream, health_error: Option<&Refusal>) -> Option<Reason> {
+fn cause_for_alerts(upstream: &Upstream, health_error: Option<&ProxyError>) -> Option<Reason> {
     match health_error {
         Some(error) => Some(error.cause),
         // The refreshes of idle OAuth grants are suspended until an operator acts.

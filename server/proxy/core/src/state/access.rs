@@ -12,7 +12,7 @@ use tollgate_client::{
 use tollgate_model::{ResourceName, ResourcePattern, allows_consumer, default_consumer};
 
 use super::token_checks::TokenChecks;
-use crate::parts::{reason::Reason, refusal::Refusal};
+use crate::parts::{proxy_error::ProxyError, reason::Reason};
 
 /// A token that is longer than this cannot be valid, and is rejected without asking the cluster.
 const SECRET_BYTES_MAX: usize = 200;
@@ -56,7 +56,7 @@ impl Access {
         action: Action<'_>,
         secret: Option<String>,
         deadline: Instant,
-    ) -> Result<Option<Bearer>, Refusal> {
+    ) -> Result<Option<Bearer>, ProxyError> {
         let bearer = self.authenticate(action, secret, deadline).await?;
         let is_allowed = match (&bearer, action) {
             (Some(bearer), _) => bearer.allows(action),
@@ -68,11 +68,14 @@ impl Access {
                 check.is_node_open || check.is_sender_administrator
             }
         };
-        if is_allowed { Ok(bearer) } else { Err(action.refusal()) }
+        if is_allowed { Ok(bearer) } else { Err(action.not_permitted()) }
     }
 
     /// Asks the cluster what it allows a caller without a token, and what it allows the proxy.
-    pub async fn check_without_token(&self, deadline: Instant) -> Result<Arc<CheckTokenResponse>, Refusal> {
+    pub async fn check_without_token(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<CheckTokenResponse>, ProxyError> {
         Ok(Box::pin(self.checks.check("", "", deadline)).await?)
     }
 
@@ -81,9 +84,9 @@ impl Access {
         action: Action<'_>,
         secret: Option<String>,
         deadline: Instant,
-    ) -> Result<Option<Bearer>, Refusal> {
+    ) -> Result<Option<Bearer>, ProxyError> {
         let unauthenticated =
-            |message| Refusal::new(StatusCode::UNAUTHORIZED, Reason::Unauthenticated, message);
+            |message| ProxyError::new(StatusCode::UNAUTHORIZED, Reason::Unauthenticated, message);
         let Some(secret) = secret else {
             let message = "a token from `tollgate token create` is required: send it as your API key, or in the header Tollgate-Token";
             return if self.requires_tokens { Err(unauthenticated(message)) } else { Ok(None) };
@@ -96,7 +99,7 @@ impl Access {
         let resource = if let Action::Call(resource) = action { resource } else { "" };
         let check = Box::pin(self.checks.check(&secret, resource, deadline)).await?;
         if !check.expired_consumer.is_empty() {
-            return Err(Refusal {
+            return Err(ProxyError {
                 expired_consumer: Some(check.expired_consumer.as_str().into()),
                 ..invalid()
             });
@@ -108,7 +111,7 @@ impl Access {
 
 impl Action<'_> {
     /// The error for a caller that may not perform the action.
-    pub fn refusal(self) -> Refusal {
+    pub fn not_permitted(self) -> ProxyError {
         let message = match self {
             Action::Enter => "the token does not allow this request",
             Action::Call(resource) => &format!(
@@ -129,7 +132,7 @@ impl Action<'_> {
                 "the request needs a token with `administration` on `**` to resume refreshes"
             }
         };
-        Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message.to_owned())
+        ProxyError::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message.to_owned())
     }
 }
 

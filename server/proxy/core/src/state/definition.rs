@@ -13,7 +13,7 @@ use tollgate_client::{
 use tollgate_vendors::route::{operation_matches, selects_operation};
 use tracing::{info, warn};
 
-use crate::parts::{reason::Reason, refusal::Refusal};
+use crate::parts::{proxy_error::ProxyError, reason::Reason};
 
 /// The timeout for reading a definition. It is longer than a leader failover.
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -138,7 +138,7 @@ pub fn counts(limit: &Limit, operation: &str) -> bool {
 pub struct LiveDefinition {
     known: Mutex<Option<Arc<Definition>>>,
     /// When and why the last read failed. `None` after a success.
-    failure: Mutex<Option<(Instant, Refusal)>>,
+    failure: Mutex<Option<(Instant, ProxyError)>>,
     /// Held while a call reads the definition from the cluster. The value is the time at which the last such
     /// read began.
     reading: tokio::sync::Mutex<Option<Instant>>,
@@ -147,13 +147,13 @@ pub struct LiveDefinition {
 impl LiveDefinition {
     /// Returns the cached definition. If none is cached, reads it from the cluster, and retries while the
     /// cluster is unavailable.
-    pub async fn get(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
+    pub async fn get(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, ProxyError> {
         if let Some(known) = self.known.lock().clone() {
             return Ok(known);
         }
         loop {
             match Box::pin(self.read_first(client, resource)).await {
-                Err(refusal) if refusal.reason == Reason::ClusterUnavailable => sleep(FAILURE_LASTS).await,
+                Err(error) if error.reason == Reason::ClusterUnavailable => sleep(FAILURE_LASTS).await,
                 read => return read,
             }
         }
@@ -182,21 +182,21 @@ impl LiveDefinition {
 
     /// Reads a definition that is not cached yet. Concurrent calls wait for one read, and share its result or
     /// its error.
-    async fn read_first(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
+    async fn read_first(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, ProxyError> {
         let _reading = self.reading.lock().await;
         let failure =
             self.failure.lock().clone().filter(|(failed_at, _)| failed_at.elapsed() < FAILURE_LASTS);
         let known = self.known.lock().clone();
         match (known, failure) {
             (Some(known), _) => Ok(known),
-            (None, Some((_, refusal))) => Err(refusal),
+            (None, Some((_, error))) => Err(error),
             (None, None) => self.read(client, resource).await,
         }
     }
 
     /// Reads the definition from the cluster and caches it. After a failure, the previous definition stays in
     /// use.
-    pub async fn read(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
+    pub async fn read(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, ProxyError> {
         match client.clone().with_deadline(DEADLINE).resources().get(resource).await {
             Ok(read) => {
                 if self.failure.lock().take().is_some() {
@@ -205,31 +205,31 @@ impl LiveDefinition {
                 Ok(self.known.lock().insert(Arc::new(Definition(read))).clone())
             }
             Err(error) => {
-                let refusal = Refusal::from(error);
-                let before = self.failure.lock().replace((Instant::now(), refusal.clone()));
-                if before.is_none_or(|(_, before)| before.reason != refusal.reason) {
+                let proxy_error = ProxyError::from(error);
+                let before = self.failure.lock().replace((Instant::now(), proxy_error.clone()));
+                if before.is_none_or(|(_, before)| before.reason != proxy_error.reason) {
                     warn!(
                         resource,
-                        problem = refusal.message,
+                        problem = proxy_error.message,
                         "could not read the resource's definition from the cluster"
                     );
                 }
-                Err(refusal)
+                Err(proxy_error)
             }
         }
     }
 
     /// Returns an error if the last read of the definition failed, or if no read has finished yet.
-    pub fn problem(&self) -> Option<Refusal> {
+    pub fn problem(&self) -> Option<ProxyError> {
         let has_problem = self.failure.lock().is_some() || self.known.lock().is_none();
         has_problem.then(|| self.unavailable())
     }
 
     /// The error for a call whose deadline passed before the definition could be read.
-    pub fn unavailable(&self) -> Refusal {
-        let failure = self.failure.lock().as_ref().map(|(_, refusal)| refusal.clone());
+    pub fn unavailable(&self) -> ProxyError {
+        let failure = self.failure.lock().as_ref().map(|(_, error)| error.clone());
         failure.unwrap_or_else(|| {
-            Refusal::unavailable(Reason::ClusterUnavailable, "the cluster has not answered yet")
+            ProxyError::unavailable(Reason::ClusterUnavailable, "the cluster has not answered yet")
         })
     }
 }

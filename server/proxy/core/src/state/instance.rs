@@ -21,7 +21,7 @@ use crate::{
     config::{Selection, Tenant},
     connection::Pool,
     credential::{Credentials, lacks_secrets},
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
 };
 
 /// The explanation for users if a tenant's stored secrets are [lost](crate::config::TenantSecrets::is_lost).
@@ -74,13 +74,13 @@ impl Instance {
         upstream: &Arc<Upstream>,
         selection: &Selection<'_>,
         previous: Option<&Instance>,
-    ) -> Result<Instance, Refusal> {
+    ) -> Result<Instance, ProxyError> {
         let tenants_version = upstream.context.tenants.version();
         let tenant = upstream.tenant(selection.tenant.unwrap_or_default());
         let origin = upstream
             .origin
             .of(&tenant.name)
-            .map_err(|rule| Refusal::invalid(format!("the tenant {rule}")))?;
+            .map_err(|rule| ProxyError::invalid(format!("the tenant {rule}")))?;
 
         // `removed_at` is the version of the tenant's last removal. If it has changed, the name may now
         // belong to another customer, who must inherit nothing.
@@ -95,7 +95,7 @@ impl Instance {
         let inherited_pool = previous_with_same_config.map(|old| &old.pool);
         let pool = match upstream.pool.as_ref().or(inherited_pool) {
             Some(pool) => pool.clone(),
-            None => Arc::new(upstream.open_pool(&origin).map_err(Refusal::misconfigured)?),
+            None => Arc::new(upstream.open_pool(&origin).map_err(ProxyError::misconfigured)?),
         };
         Ok(Instance {
             upstream: upstream.clone(),
@@ -126,12 +126,12 @@ impl Instance {
     }
 
     /// Fails if the tenant was removed after the instance was opened.
-    pub fn check_tenant(&self) -> Result<(), Refusal> {
+    pub fn check_tenant(&self) -> Result<(), ProxyError> {
         let Tenant { name, removed_at, .. } = &*self.tenant;
         if self.has_current_tenant() || self.upstream.tenant(name).removed_at == *removed_at {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(ProxyError::new(
             StatusCode::FORBIDDEN,
             Reason::NoCredential,
             format!("the tenant {name} was removed"),
@@ -154,13 +154,13 @@ fn tenant_credentials(
     upstream: &Upstream,
     tenant: &Tenant,
     predecessor: Option<&Instance>,
-) -> Result<Arc<Credentials>, Refusal> {
+) -> Result<Arc<Credentials>, ProxyError> {
     let name = &tenant.name;
     // Use no credential file until the store has been read, because the file may belong to a tenant that was
     // removed.
     if upstream.context.tenants.is_incomplete() {
         let message = "the proxy has not been able to read the tenants from its store; its log says why";
-        return Err(Refusal::unavailable(Reason::StoreUnavailable, message));
+        return Err(ProxyError::unavailable(Reason::StoreUnavailable, message));
     }
     if lacks_secrets(&upstream.config, tenant) {
         return Err(no_credential(tenant));
@@ -181,7 +181,7 @@ fn tenant_credentials(
             );
             match predecessor {
                 Some(old) => Ok(old.credentials.clone()),
-                None => Err(Refusal::misconfigured(format!(
+                None => Err(ProxyError::misconfigured(format!(
                     "the proxy cannot read the credential of the tenant {name}; its log says why"
                 ))),
             }
@@ -190,7 +190,7 @@ fn tenant_credentials(
 }
 
 /// The error that explains why a tenant has no credential.
-fn no_credential(tenant: &Tenant) -> Refusal {
+fn no_credential(tenant: &Tenant) -> ProxyError {
     let name = &tenant.name;
     let was_ever_removed = tenant.removed_at != 0;
     let cause = if tenant.secrets.is_lost {
@@ -200,7 +200,7 @@ fn no_credential(tenant: &Tenant) -> Refusal {
     } else {
         "it is not connected, and the proxy has no credential file for it"
     };
-    Refusal::new(
+    ProxyError::new(
         StatusCode::FORBIDDEN,
         Reason::NoCredential,
         format!("the tenant {name} has no credential: {cause}"),

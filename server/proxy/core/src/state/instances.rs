@@ -24,7 +24,7 @@ use super::{
 use crate::{
     config::{Selection, Tenant},
     credential::{Credentials, instance_of, lacks_secrets},
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
 };
 
 /// How long calls use an instance's definition and credentials before they read them again.
@@ -70,7 +70,7 @@ impl Instances {
         if !upstream.is_template() {
             let predecessor = previous.and_then(|old| old.only.as_deref());
             let instance = Instance::open(&upstream, &Selection::default(), predecessor);
-            only = Some(instance.map_err(|refusal| refusal.message)?);
+            only = Some(instance.map_err(|error| error.message)?);
         }
         let by_name = previous.map(|old| old.by_name.clone()).unwrap_or_default();
         Ok(Instances {
@@ -84,7 +84,7 @@ impl Instances {
 
     /// Returns the selected instance, and opens it if it is missing or outdated. Fails if the tenant is
     /// invalid or has no credential.
-    pub fn get(&self, selection: &Selection<'_>) -> Result<Arc<Instance>, Refusal> {
+    pub fn get(&self, selection: &Selection<'_>) -> Result<Arc<Instance>, ProxyError> {
         if let Some(only) = &self.only {
             return Ok(only.clone());
         }
@@ -96,7 +96,7 @@ impl Instances {
             return Ok(instance.clone());
         }
         let instance = Instance::open(&self.upstream, selection, newest.as_deref())
-            .inspect_err(|refusal| self.record_refusal(selection, refusal))?;
+            .inspect_err(|error| self.record_error(selection, error))?;
         Ok(newest.insert(Arc::new(instance)).clone())
     }
 
@@ -109,12 +109,12 @@ impl Instances {
     }
 
     /// Records a call for a tenant without a credential, unless a person has removed that tenant.
-    fn record_refusal(&self, selection: &Selection<'_>, refusal: &Refusal) {
+    fn record_error(&self, selection: &Selection<'_>, error: &ProxyError) {
         let Some(name) = selection.tenant else { return };
         let tenant = self.upstream.tenant(name);
         let was_never_removed = tenant.removed_at == 0;
-        if refusal.reason == Reason::NoCredential && was_never_removed {
-            let failure = TenantFailure { tenant, cause: refusal.cause, message: refusal.message.clone() };
+        if error.reason == Reason::NoCredential && was_never_removed {
+            let failure = TenantFailure { tenant, cause: error.cause, message: error.message.clone() };
             self.refused.record(instance_of(&self.upstream.config.resource, name), failure);
         }
     }
@@ -215,7 +215,7 @@ impl Instances {
             // This reads the secrets again and starts a refresh if one is due. A changed secret clears the
             // problem.
             credentials.maintain();
-            if let Some(Refusal { cause, message, .. }) = credentials.problem() {
+            if let Some(ProxyError { cause, message, .. }) = credentials.problem() {
                 let instance = instance_of(&config.resource, &tenant.name);
                 failures.insert(instance, TenantFailure { tenant, cause, message });
             }

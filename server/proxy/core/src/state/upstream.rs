@@ -28,7 +28,7 @@ use crate::{
     config::{CredentialConfig, Selector, Tenant, UpstreamConfig},
     connection::{Pool, TlsConfigBuilder},
     credential::{Credentials, lacks_secrets},
-    parts::refusal::Refusal,
+    parts::proxy_error::ProxyError,
 };
 
 /// One configured vendor API that the proxy forwards calls to.
@@ -198,13 +198,13 @@ impl Upstream {
     /// Fails if the proxy has assumed that tenants select the instance, but the resource's preset has limits
     /// per model. That preset is unknown at startup. Without this check, the `v1` in an LLM vendor's paths
     /// would be taken for a tenant's name.
-    pub fn check_selector(&self, definition: &Definition) -> Result<(), Refusal> {
+    pub fn check_selector(&self, definition: &Definition) -> Result<(), ProxyError> {
         let is_guessed = self.selector.by_tenant && !self.selector.by_model && self.config.selector.is_none();
         if is_guessed
             && let Some(preset) = self.preset(definition)
             && preset.profile.is_per_model
         {
-            return Err(Refusal::misconfigured(format!(
+            return Err(ProxyError::misconfigured(format!(
                 "{} limits each model: give the upstream of {} `preset = \"{0}\"`, or say what selects its `instance`",
                 preset.vendor,
                 self.resource()
@@ -258,7 +258,7 @@ impl Upstream {
             && earlier.is_some_and(|earlier| definition.is_edited_or_resumed_since(&earlier))
         {
             // The change may have removed the reason for which the cluster last refused a permit.
-            self.waiters.forget_refusal();
+            self.waiters.forget_denial();
         }
         read.is_ok()
     }

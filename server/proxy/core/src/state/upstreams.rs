@@ -15,7 +15,7 @@ use tollgate_vendors::route::OriginPattern;
 use super::{cache::Disk, context::Context, instances::Instances, upstream::Upstream};
 use crate::{
     config::UpstreamConfig,
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
 };
 
 const UPSTREAMS_MAX: usize = 1_000;
@@ -154,7 +154,7 @@ impl Upstreams {
         &self,
         listen_port: ListenPort,
         request: &Request<B>,
-    ) -> Result<Option<&Arc<Instances>>, Refusal> {
+    ) -> Result<Option<&Arc<Instances>>, ProxyError> {
         if let ListenPort::Dedicated(address) = listen_port {
             return self
                 .by_address
@@ -172,7 +172,7 @@ impl Upstreams {
 
     /// Finds the upstream whose path prefix is the longest match for `path`. The error suggests some, unless
     /// `hides_upstreams`.
-    pub fn at_path(&self, path: &str, hides_upstreams: bool) -> Result<&Arc<Instances>, Refusal> {
+    pub fn at_path(&self, path: &str, hides_upstreams: bool) -> Result<&Arc<Instances>, ProxyError> {
         // For `/a/b`, the prefixes are the empty string, `/a` and `/a/b`. So the last match is the longest.
         let ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);
         let prefixes = ends.take_while(|end| *end <= PREFIX_BYTES_MAX).map(|end| &path[..end]);
@@ -182,7 +182,7 @@ impl Upstreams {
             .ok_or_else(|| self.unknown_path(hides_upstreams))
     }
 
-    fn unknown_path(&self, hides_upstreams: bool) -> Refusal {
+    fn unknown_path(&self, hides_upstreams: bool) -> ProxyError {
         let mut message = "no upstream is at this path: call /RESOURCE/PATH".to_owned();
         if !hides_upstreams {
             let known: Vec<_> =
@@ -202,6 +202,6 @@ fn open_disk_cache(context: &Context) -> Result<(), String> {
     Ok(())
 }
 
-fn unknown(message: &str) -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, Reason::UnknownUpstream, message)
+fn unknown(message: &str) -> ProxyError {
+    ProxyError::new(StatusCode::NOT_FOUND, Reason::UnknownUpstream, message)
 }

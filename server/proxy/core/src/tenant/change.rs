@@ -9,7 +9,7 @@ use tollgate_net::secret::{Hidden, Secret, SecretSource};
 use crate::{
     config::{Tenant, TenantSecrets, check_tenant},
     credential::{Trigger, hashes_of_files, lacks_secrets, read_key},
-    parts::{reason::Reason, refusal::Refusal, wall_time},
+    parts::{proxy_error::ProxyError, reason::Reason, wall_time},
     state::{context::Context, upstream::Upstream, upstreams::Upstreams},
 };
 
@@ -30,7 +30,7 @@ pub struct NamedTenant {
 impl NamedTenant {
     /// Finds the upstreams whose template matches `instance`. Fails if there is none, or if the tenant's name
     /// is not valid.
-    pub fn find(upstreams: &Upstreams, instance: &str) -> Result<NamedTenant, Refusal> {
+    pub fn find(upstreams: &Upstreams, instance: &str) -> Result<NamedTenant, ProxyError> {
         // A name without a slash matches no template.
         let (prefix, tenant) = instance.rsplit_once('/').unwrap_or_default();
         let template = format!("{prefix}/*");
@@ -40,14 +40,14 @@ impl NamedTenant {
         let upstreams: Vec<_> = upstreams.cloned().collect();
         if upstreams.is_empty() {
             let message = "no upstream has such a tenant; name a template's instance, such as hubspot/4711 for `hubspot/*`";
-            return Err(Refusal::new(StatusCode::NOT_FOUND, Reason::UnknownUpstream, message));
+            return Err(ProxyError::new(StatusCode::NOT_FOUND, Reason::UnknownUpstream, message));
         }
         // Check that the name is valid, and that each upstream can build the vendor's address for it.
         for upstream in &upstreams {
             upstream
                 .origin
                 .of(check_tenant(tenant)?)
-                .map_err(|rule| Refusal::invalid(format!("the tenant {rule}")))?;
+                .map_err(|rule| ProxyError::invalid(format!("the tenant {rule}")))?;
         }
         Ok(NamedTenant { instance: instance.to_owned(), upstreams })
     }
@@ -88,7 +88,7 @@ impl NamedTenant {
 
     /// Validates the secrets in a request to connect the tenant, and trims them. An error names a field, but
     /// never a secret.
-    pub fn secrets(&self, mut by_field: BTreeMap<String, String>) -> Result<TenantSecrets, Refusal> {
+    pub fn secrets(&self, mut by_field: BTreeMap<String, String>) -> Result<TenantSecrets, ProxyError> {
         self.check_field_names(&by_field)?;
 
         // Check the form of each secret by opening it as a call would.
@@ -99,21 +99,24 @@ impl NamedTenant {
             } else {
                 Secret::open(&source)
             };
-            read.map_err(Refusal::invalid)?;
+            read.map_err(ProxyError::invalid)?;
             *secret = secret.trim().to_owned();
         }
         Ok(TenantSecrets { by_field, ..TenantSecrets::default() })
     }
 
     /// Fails if a field is unknown, or if a required field is missing.
-    fn check_field_names(&self, by_field: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    fn check_field_names(&self, by_field: &BTreeMap<String, String>) -> Result<(), ProxyError> {
         let expected_fields = self.secret_fields();
         let invalid = |problem: String| {
-            Refusal::invalid(format!("{problem}; this tenant has the fields {}", expected_fields.join(", ")))
+            ProxyError::invalid(format!(
+                "{problem}; this tenant has the fields {}",
+                expected_fields.join(", ")
+            ))
         };
         if expected_fields.is_empty() {
             let example = "`connected = true` or `refresh_token_connected = true`";
-            return Err(Refusal::invalid(format!(
+            return Err(ProxyError::invalid(format!(
                 "the upstream's tenants have no secrets; give its credential {example}"
             )));
         }

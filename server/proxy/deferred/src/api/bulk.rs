@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use tollgate_client::v1::{ChangeImportRequest, ImportAction, RetryDeadLettersRequest};
-use tollgate_proxy::{Refusal, tenants::has_refresh_tokens, toolkit::Action};
+use tollgate_proxy::{ProxyError, tenants::has_refresh_tokens, toolkit::Action};
 use tollgate_proxy_api::calls::Changed;
 use tollgate_store::{CallId, Filter, Page, QueueLabels, Selector, State, has_resource};
 use tracing::{info, warn};
@@ -63,7 +63,7 @@ impl Operation {
         viewer: &Arc<Viewer>,
         ids: Vec<CallId>,
         cancellable: &[State],
-    ) -> Result<Changed, Refusal> {
+    ) -> Result<Changed, ProxyError> {
         let viewer = viewer.clone();
         let mut changed = Changed::default();
         match self {
@@ -104,7 +104,7 @@ impl Operation {
         deferred: &Deferred,
         viewer: &Arc<Viewer>,
         filter: Filter,
-    ) -> Result<Changed, Refusal> {
+    ) -> Result<Changed, ProxyError> {
         let page = if self == Operation::Retry {
             Page::Oldest(CALLS_PER_TRANSACTION)
         } else {
@@ -130,7 +130,7 @@ impl Operation {
 }
 
 /// Removes the calls that the vendor has partly performed from `ids`, and returns their number.
-async fn remove_partly_performed(deferred: &Deferred, ids: &mut Vec<CallId>) -> Result<u64, Refusal> {
+async fn remove_partly_performed(deferred: &Deferred, ids: &mut Vec<CallId>) -> Result<u64, ProxyError> {
     let mut removed = 0;
     for record in deferred.store.records(ids.clone()).await.map_err(store_error)? {
         if record.outcome.is_some_and(|outcome| outcome.is_partial) {
@@ -142,7 +142,7 @@ async fn remove_partly_performed(deferred: &Deferred, ids: &mut Vec<CallId>) -> 
 }
 
 /// Serves `POST /_calls/NAME`, where `name` is a [`Command`], such as `retry`.
-pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Changed, Refusal> {
+pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Changed, ProxyError> {
     let Api { deferred, context, viewer, upstreams } = api;
     viewer.authorise(context, Action::ChangeCalls).await?;
     let command = Command::named(name);
@@ -186,7 +186,7 @@ pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Chang
 }
 
 /// Pauses the selected queues that the viewer may change. Returns the number of affected calls.
-async fn pause_queues(deferred: &Deferred, viewer: &Viewer, query: &Query) -> Result<u64, Refusal> {
+async fn pause_queues(deferred: &Deferred, viewer: &Viewer, query: &Query) -> Result<u64, ProxyError> {
     query.check_selects_queues()?;
     let Some(queues) = viewer.narrow(query.queues.clone()) else { return Ok(0) };
     deferred.store.pause(queues).await.map_err(store_error)
@@ -197,7 +197,7 @@ async fn matches_any_queue(
     deferred: &Deferred,
     viewer: &Arc<Viewer>,
     query: &Query,
-) -> Result<bool, Refusal> {
+) -> Result<bool, ProxyError> {
     let queues = deferred.store.queues().await.map_err(store_error)?;
     let is_selected = query.queue_filter(viewer, Right::Change);
     Ok(queues.iter().any(|queue| is_selected(&queue.labels)))
@@ -240,8 +240,8 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
         };
         match changed {
             Ok(calls) => info!(consumer = name, ?action, calls, "changed an import at the cluster's request"),
-            Err(refusal) => {
-                warn!(consumer = name, ?action, problem = refusal.message, "could not change an import")
+            Err(error) => {
+                warn!(consumer = name, ?action, problem = error.message, "could not change an import")
             }
         }
     }
@@ -255,12 +255,12 @@ pub async fn retry_for_dashboard(
 ) {
     match retry_dead_letters(&deferred, resource.clone(), &id).await {
         Ok(Changed { calls, .. }) => info!(resource, calls, "retried dead letters at the cluster's request"),
-        Err(refusal) => warn!(resource, problem = refusal.message, "could not retry dead letters"),
+        Err(error) => warn!(resource, problem = error.message, "could not retry dead letters"),
     }
 }
 
 /// Retries one dead letter of a resource, or all its failed calls if `id` is empty.
-async fn retry_dead_letters(deferred: &Deferred, resource: String, id: &str) -> Result<Changed, Refusal> {
+async fn retry_dead_letters(deferred: &Deferred, resource: String, id: &str) -> Result<Changed, ProxyError> {
     // This viewer has no Tollgate token, so the retried calls keep their stored ones.
     let viewer = Arc::new(Viewer::default());
     let is_selected = move |queue: &QueueLabels| has_resource(&resource, &queue.resource);

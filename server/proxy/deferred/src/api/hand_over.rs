@@ -10,7 +10,7 @@ use http::{HeaderName, HeaderValue, Request, Uri, header};
 use tokio::time::Instant;
 use tollgate_net::http_client;
 use tollgate_proxy::{
-    Reason, Refusal,
+    ProxyError, Reason,
     toolkit::{Call, Definition, admit},
 };
 use tollgate_proxy_api::{
@@ -49,9 +49,9 @@ struct PreparedCall {
 impl Api<'_> {
     /// Admits all listed calls, and then stores them. A dry run looks them up instead, and adds a plan based
     /// on the first call.
-    pub(super) async fn hand_over(&self, mut request: HandOver) -> Result<HandedOver, Refusal> {
+    pub(super) async fn hand_over(&self, mut request: HandOver) -> Result<HandedOver, ProxyError> {
         if request.calls.len() > LISTED_MAX {
-            return Err(Refusal::invalid(format!("calls: must be at most {LISTED_MAX}")));
+            return Err(ProxyError::invalid(format!("calls: must be at most {LISTED_MAX}")));
         }
         let mut plan = None;
         let mut calls = Vec::new();
@@ -60,7 +60,7 @@ impl Api<'_> {
             // Validate all calls before storing any. Otherwise a corrected call would be sent after the calls
             // that should follow it.
             let prepared = Box::pin(self.prepare(listed, &request.headers)).await;
-            let prepared = prepared.map_err(|refusal| with_index(refusal, index))?;
+            let prepared = prepared.map_err(|error| with_index(error, index))?;
             if request.dry_run && index == 0 {
                 let planned_requests = request.estimate;
                 plan = Some(self.plan(&prepared, planned_requests).await);
@@ -74,12 +74,12 @@ impl Api<'_> {
     }
 
     /// Admits one entry of the request's list, and converts it to the form in which it is stored.
-    async fn prepare(&self, listed: Listed, shared_headers: &Headers) -> Result<PreparedCall, Refusal> {
+    async fn prepare(&self, listed: Listed, shared_headers: &Headers) -> Result<PreparedCall, ProxyError> {
         // A call that replaces an earlier call takes over its idempotency key, and so does not count as a
         // duplicate.
         let replaced_id = listed.replaces.as_deref().map(str::parse).transpose();
         let takes_key_from =
-            replaced_id.map_err(|problem| Refusal::invalid(format!("replaces: {problem}")))?;
+            replaced_id.map_err(|problem| ProxyError::invalid(format!("replaces: {problem}")))?;
         // A call that overwrites data is not retried once a later write exists, because that would bring back
         // old data.
         let overwrites = listed.overwrites;
@@ -93,7 +93,7 @@ impl Api<'_> {
         let mut admitted =
             admit(instances, is_upstreams_own_port, request, Instant::now(), background).await?;
         let deferral = Deferral::read(Some(self.deferred), &mut admitted)?;
-        let deferral = deferral.ok_or_else(|| Refusal::invalid("Tollgate-Defer: must be true"))?;
+        let deferral = deferral.ok_or_else(|| ProxyError::invalid("Tollgate-Defer: must be true"))?;
         let mut call = Call::new(admitted)?;
 
         let mut rules = call.params.preset.iter().flat_map(|preset| &preset.fields);
@@ -137,7 +137,7 @@ impl Api<'_> {
 
     /// Stores the calls in order, in several transactions. Fails once the store is full, but the earlier
     /// calls stay stored.
-    async fn store(&self, calls: Vec<NewCall>) -> Result<Vec<Answer>, Refusal> {
+    async fn store(&self, calls: Vec<NewCall>) -> Result<Vec<Answer>, ProxyError> {
         let mut calls = calls.into_iter().peekable();
         let mut answers = Vec::new();
         while calls.peek().is_some() {
@@ -162,19 +162,22 @@ impl Api<'_> {
 }
 
 /// Adds the call's position in the list to an error that concerns only that call.
-fn with_index(mut refusal: Refusal, index: usize) -> Refusal {
-    if matches!(refusal.reason, Reason::InvalidRequest | Reason::MisplacedToken | Reason::TooLarge) {
-        refusal.invalid_call = Some(Box::new(InvalidCall { index, problem: refusal.message.clone() }));
+fn with_index(mut error: ProxyError, index: usize) -> ProxyError {
+    if matches!(error.reason, Reason::InvalidRequest | Reason::MisplacedToken | Reason::TooLarge) {
+        error.invalid_call = Some(Box::new(InvalidCall { index, problem: error.message.clone() }));
         // Commands before 0.8.0 parse this text.
-        refusal.message = format!("calls[{index}]: {}", refusal.message);
+        error.message = format!("calls[{index}]: {}", error.message);
     }
-    refusal
+    error
 }
 
-fn check_header_size(headers: &[(&str, &str)]) -> Result<(), Refusal> {
+fn check_header_size(headers: &[(&str, &str)]) -> Result<(), ProxyError> {
     // Count 32 bytes of overhead for each header, as HTTP/2 does.
     if headers.iter().map(|(name, value)| name.len() + value.len() + 32).sum::<usize>() > HEADER_BYTES_MAX {
-        return Err(Refusal::invalid(format!("headers: must have at most {} KiB", HEADER_BYTES_MAX >> 10)));
+        return Err(ProxyError::invalid(format!(
+            "headers: must have at most {} KiB",
+            HEADER_BYTES_MAX >> 10
+        )));
     }
     Ok(())
 }
@@ -184,7 +187,7 @@ fn into_request(
     listed: Listed,
     shared_headers: &Headers,
     token: Option<&str>,
-) -> Result<Request<tollgate_proxy::Body>, Refusal> {
+) -> Result<Request<tollgate_proxy::Body>, ProxyError> {
     let mut headers: Vec<_> = shared_headers
         .iter()
         .chain(&listed.headers)
@@ -195,11 +198,11 @@ fn into_request(
     let mut request = Request::new(http_client::full(Bytes::copy_from_slice(listed.body.as_bytes())));
     *request.method_mut() = match listed.method.parse() {
         Ok(method) if !matches!(&*listed.method, "CONNECT" | "TRACE") => method,
-        _ => return Err(Refusal::invalid("method: must be a method such as POST")),
+        _ => return Err(ProxyError::invalid("method: must be a method such as POST")),
     };
     *request.uri_mut() = match listed.path.parse::<Uri>() {
         Ok(uri) if listed.path.starts_with('/') => uri,
-        _ => return Err(Refusal::invalid("path: must be a path at the proxy, such as /hubspot/acme/…")),
+        _ => return Err(ProxyError::invalid("path: must be a path at the proxy, such as /hubspot/acme/…")),
     };
 
     // These headers come last, so that they replace those of the call.
@@ -208,7 +211,7 @@ fn into_request(
     }
     headers.push(("tollgate-defer", "true"));
     for (name, value) in headers {
-        let invalid = || Refusal::invalid(format!("headers: `{name}` is not a valid header"));
+        let invalid = || ProxyError::invalid(format!("headers: `{name}` is not a valid header"));
         let name = name.parse::<HeaderName>().map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
         request.headers_mut().insert(name, value);

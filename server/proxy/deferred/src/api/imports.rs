@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_proxy::Refusal;
+use tollgate_proxy::ProxyError;
 use tollgate_proxy_api::{
     calls::Changed,
     imports::{CallResult, Ids, Import, Imports, LaterCalls, Results},
@@ -35,7 +35,7 @@ struct Totals {
 impl Api<'_> {
     /// For each import and resource, counts the calls that the vendor has performed or may yet perform, and
     /// the expired keys.
-    pub(super) async fn imports(&self, query: Query) -> Result<Imports, Refusal> {
+    pub(super) async fn imports(&self, query: Query) -> Result<Imports, ProxyError> {
         query.check_selects_queues()?;
         let store = &self.deferred.store;
         let is_selected = query.queue_filter(&self.viewer, Right::Follow);
@@ -88,7 +88,7 @@ impl Api<'_> {
 
     /// Cancels the listed calls that are open, so that their rows can be submitted again as new calls. A call
     /// that the requester may not even read is ignored, as if it did not exist.
-    pub(super) async fn withdraw(&self, ids: Ids) -> Result<Changed, Refusal> {
+    pub(super) async fn withdraw(&self, ids: Ids) -> Result<Changed, ProxyError> {
         let mut open = Vec::new();
         for record in self.deferred.store.records(parse_ids(ids)?).await.map_err(store_error)? {
             let labels = &record.position.queue.labels;
@@ -105,7 +105,7 @@ impl Api<'_> {
 
     /// Returns the results in the order of `ids`, and stops early after `PAGE_BYTES`. A result is `null` if
     /// its call does not exist or the requester may not read it.
-    pub(super) async fn results(&self, ids: Ids) -> Result<Results, Refusal> {
+    pub(super) async fn results(&self, ids: Ids) -> Result<Results, ProxyError> {
         let results = self.deferred.store.results(parse_ids(ids)?, PAGE_BYTES).await.map_err(store_error)?;
         let mut visible = Vec::new();
         for call in results {
@@ -142,10 +142,10 @@ fn call_result(call: StoredResult, now: Millis) -> CallResult {
     }
 }
 
-fn parse_ids(Ids { ids }: Ids) -> Result<Vec<CallId>, Refusal> {
+fn parse_ids(Ids { ids }: Ids) -> Result<Vec<CallId>, ProxyError> {
     if ids.len() > LISTED_MAX {
-        return Err(Refusal::invalid(format!("ids: must be at most {LISTED_MAX}")));
+        return Err(ProxyError::invalid(format!("ids: must be at most {LISTED_MAX}")));
     }
     let ids = ids.iter().map(|id| id.parse()).collect::<Result<_, _>>();
-    ids.map_err(|problem| Refusal::invalid(format!("ids: each {problem}")))
+    ids.map_err(|problem| ProxyError::invalid(format!("ids: each {problem}")))
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use http::Method;
-use tollgate_proxy::{Refusal, toolkit::Call};
+use tollgate_proxy::{ProxyError, toolkit::Call};
 use tollgate_proxy_api::imports::{Answer, CallKind};
 use tollgate_store::{CallId, ExistingCall, NewCall, QueueId, QueueLabels, Record, State};
 
@@ -17,7 +17,7 @@ impl Api<'_> {
         &self,
         calls: &[NewCall],
         effects: &[Effect],
-    ) -> Result<Vec<Answer>, Refusal> {
+    ) -> Result<Vec<Answer>, ProxyError> {
         // `earlier_calls` and `stuck` also have one entry for each call, in the same order.
         let earlier_calls = self.deferred.store.find_by_idempotency_key(calls).await.map_err(store_error)?;
         let next_writes = self.next_writes(calls, &earlier_calls).await?;
@@ -73,7 +73,7 @@ impl Api<'_> {
         &self,
         calls: &[NewCall],
         earlier_calls: &[Option<ExistingCall>],
-    ) -> Result<HashMap<CallId, CallId>, Refusal> {
+    ) -> Result<HashMap<CallId, CallId>, ProxyError> {
         let mut chains_and_ids = Vec::new();
         for (call, earlier) in calls.iter().zip(earlier_calls) {
             if let (Some(chain), Some(earlier)) = (call.chain, earlier) {
@@ -93,7 +93,7 @@ impl Api<'_> {
         &self,
         calls: &[NewCall],
         earlier_calls: &[Option<ExistingCall>],
-    ) -> Result<Vec<Option<CallId>>, Refusal> {
+    ) -> Result<Vec<Option<CallId>>, ProxyError> {
         let store = &self.deferred.store;
         let stuck_queues = self.stuck_queues().await?;
         if stuck_queues.is_empty() {
@@ -135,7 +135,7 @@ impl Api<'_> {
     }
 
     /// The queues that are paused because of a credential.
-    async fn stuck_queues(&self) -> Result<HashMap<QueueId, QueueLabels>, Refusal> {
+    async fn stuck_queues(&self) -> Result<HashMap<QueueId, QueueLabels>, ProxyError> {
         let mut stuck_queues = HashMap::new();
         for queue in self.deferred.store.queues().await.map_err(store_error)? {
             if pause(&queue).is_some_and(|pause| pause.needs_credential()) {

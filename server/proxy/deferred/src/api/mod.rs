@@ -24,7 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 use tollgate_net::{BoxError, http_client::full};
 use tollgate_proxy::{
-    Body, Reason, Refusal, Upstreams,
+    Body, ProxyError, Reason, Upstreams,
     toolkit::{Context, body_aborted},
 };
 use tollgate_proxy_api::{
@@ -77,7 +77,7 @@ pub async fn handle(
     upstreams: &Upstreams,
     is_dedicated: bool,
     request: Request<Body>,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, ProxyError> {
     let (mut parts, body) = request.into_parts();
     let viewer = Arc::new(Viewer::identify(context, &mut parts).await?);
     let api = Api { deferred: deferred.ok_or_else(no_store)?, context, upstreams, viewer };
@@ -94,7 +94,7 @@ pub async fn handle(
         (&Method::POST, []) if is_dedicated => {
             let message =
                 "hand over many calls at the proxy's main address, and not at an upstream's own port or host";
-            Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
+            Err(ProxyError::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
         }
         (&Method::POST, []) => {
             // Only a few large bodies may be in memory at once, so hold this guard until the calls are
@@ -124,7 +124,7 @@ pub async fn handle(
             let message = "use GET /_calls, /_calls/backlogs, /_calls/imports, /_calls/ID or /_calls/ID/details, DELETE /_calls/ID, \
                            or POST /_calls, /_calls/results, /_calls/ID/retry, /_calls/retry, /_calls/cancel, /_calls/withdraw, \
                            /_calls/supersede, /_calls/pause or /_calls/resume";
-            Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, Reason::NotSupported, message))
+            Err(ProxyError::new(StatusCode::METHOD_NOT_ALLOWED, Reason::NotSupported, message))
         }
     }
 }
@@ -153,7 +153,7 @@ pub fn receipt(deferred: &Deferred, id: CallId, state: State, forecast: &Forecas
 impl Api<'_> {
     /// Reads a call by its id. A call that the viewer may not read gives the same 404 as a call that does not
     /// exist.
-    async fn find(&self, id: &str) -> Result<Record, Refusal> {
+    async fn find(&self, id: &str) -> Result<Record, ProxyError> {
         // An invalid id gives an empty list, and so also a 404.
         let ids: Vec<CallId> = id.parse().into_iter().collect();
         let records = self.deferred.store.records(ids).await.map_err(store_error)?;
@@ -171,7 +171,7 @@ impl Api<'_> {
     }
 
     /// The vendor's response, or a receipt if the call has not finished.
-    async fn result(&self, record: Record) -> Result<Response<Body>, Refusal> {
+    async fn result(&self, record: Record) -> Result<Response<Body>, ProxyError> {
         let Some(outcome) = &record.outcome else {
             return Ok(receipt(self.deferred, record.id, record.state, &self.forecast(&record)));
         };
@@ -181,7 +181,7 @@ impl Api<'_> {
         };
         let Some(body) = self.deferred.store.response_body(&record).await.map_err(store_error)? else {
             let message = "the call has just been retried or erased; ask again";
-            return Err(Refusal::unavailable(Reason::StoreUnavailable, message));
+            return Err(ProxyError::unavailable(Reason::StoreUnavailable, message));
         };
         let mut response = Response::new(full(body));
         *response.status_mut() = status;
@@ -196,7 +196,7 @@ impl Api<'_> {
 
     /// Loads the request and response bodies of `records`. Stops after `PAGE_BYTES`, so it may return fewer
     /// entries.
-    async fn details(&self, records: &[Record]) -> Result<Vec<Details>, Refusal> {
+    async fn details(&self, records: &[Record]) -> Result<Vec<Details>, ProxyError> {
         let bodies = self.deferred.store.bodies(records, PAGE_BYTES).await.map_err(store_error)?;
         let mut details = Vec::new();
         for (record, bodies) in records.iter().zip(bodies) {
@@ -213,7 +213,7 @@ impl Api<'_> {
         Ok(details)
     }
 
-    async fn list(&self, query: Query) -> Result<Response<Body>, Refusal> {
+    async fn list(&self, query: Query) -> Result<Response<Body>, ProxyError> {
         let filter = query.filter(&self.viewer, Right::Read, &State::ALL);
         let mut scan = self.deferred.store.scan(filter, query.after).await.map_err(store_error)?;
         // One call beyond the limit shows whether another page follows.
@@ -239,7 +239,7 @@ impl Api<'_> {
     }
 
     /// Sums up the selected queues by resource, consumer, priority and team.
-    async fn backlogs(&self, query: Query) -> Result<Backlogs, Refusal> {
+    async fn backlogs(&self, query: Query) -> Result<Backlogs, ProxyError> {
         query.check_selects_queues()?;
         let queues = self.deferred.store.queues().await.map_err(store_error)?;
         let is_selected = query.queue_filter(&self.viewer, Right::Follow);
@@ -256,7 +256,7 @@ impl Api<'_> {
     }
 
     /// Retries or cancels one call. Fails with 409 if the call's state does not allow that.
-    async fn change(&self, id: &str, operation: Operation) -> Result<Summary, Refusal> {
+    async fn change(&self, id: &str, operation: Operation) -> Result<Summary, ProxyError> {
         let record = self.find(id).await?;
         self.viewer.check_may_change(&record.position.queue.labels)?;
         // A retry ignores this list.
@@ -273,7 +273,7 @@ impl Api<'_> {
                 _ => "only a waiting call or a dead letter can be cancelled",
             };
             let message = format!("the state of {id} is `{}`, and {rule}", record.state.name());
-            return Err(Refusal::new(StatusCode::CONFLICT, Reason::WrongState, message));
+            return Err(ProxyError::new(StatusCode::CONFLICT, Reason::WrongState, message));
         }
         Ok(self.summary(&record))
     }
@@ -291,23 +291,24 @@ fn status_of_complete_response(outcome: &Outcome) -> Option<StatusCode> {
 /// The proxy's own error for a call that has finished without a complete response from the vendor.
 fn error_result(record: &Record, outcome: &Outcome) -> Response<Body> {
     let status = if record.state == State::Cancelled { StatusCode::GONE } else { StatusCode::BAD_GATEWAY };
-    let mut response = Refusal::response(status, &outcome.reason, &outcome.message);
+    let mut response = ProxyError::response(status, &outcome.reason, &outcome.message);
     // The result is final, so keep the caller's SDK from retrying this request.
     response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
     with_call_headers(response, record.id, record.state)
 }
 
-async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
+async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, ProxyError> {
     let body = read_body(body).await?;
-    serde_json::from_slice(&body).map_err(|error| Refusal::invalid(format!("the body is not valid: {error}")))
+    serde_json::from_slice(&body)
+        .map_err(|error| ProxyError::invalid(format!("the body is not valid: {error}")))
 }
 
-async fn read_body(body: Body) -> Result<Bytes, Refusal> {
+async fn read_body(body: Body) -> Result<Bytes, ProxyError> {
     match timeout(READ_WITHIN, read_all(body)).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             let message = format!("the body must have at most {} MiB", BODY_BYTES_MAX >> 20);
-            Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::TooLarge, message))
+            Err(ProxyError::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::TooLarge, message))
         }
         Ok(Err(_)) | Err(_) => Err(body_aborted()),
     }
@@ -323,9 +324,9 @@ fn location(id: CallId) -> String {
     format!("{PREFIX}/{id}")
 }
 
-fn not_found() -> Refusal {
+fn not_found() -> ProxyError {
     let message = "there is no such call: it has expired, or belongs to another team or another store";
-    Refusal::new(StatusCode::NOT_FOUND, Reason::UnknownCall, message)
+    ProxyError::new(StatusCode::NOT_FOUND, Reason::UnknownCall, message)
 }
 
 fn ok(document: impl Serialize) -> Response<Body> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::de::IgnoredAny;
 use tollgate_definitions::duration;
-use tollgate_proxy::Refusal;
+use tollgate_proxy::ProxyError;
 use tollgate_store::{CallId, Filter, Millis, QueueLabels, Selector, State, millis};
 
 use super::viewer::{Right, Viewer};
@@ -29,14 +29,14 @@ pub struct Query {
 }
 
 impl Query {
-    pub fn parse(text: &str, now: Millis) -> Result<Query, Refusal> {
+    pub fn parse(text: &str, now: Millis) -> Result<Query, ProxyError> {
         let mut query = Query { limit: LIMIT_DEFAULT, ..Query::default() };
         for (name, value) in form_urlencoded::parse(text.as_bytes()) {
             // Shorten the name, because the error message quotes it.
             let name: String = name.chars().take(32).collect();
             query
                 .set(&name, value.trim(), now)
-                .map_err(|problem| Refusal::invalid(format!("{name}: {problem}")))?;
+                .map_err(|problem| ProxyError::invalid(format!("{name}: {problem}")))?;
         }
         Ok(query)
     }
@@ -94,26 +94,26 @@ impl Query {
     }
 
     /// Fails unless the query has a filter or `all=true`, so that a forgotten filter cannot change all calls.
-    pub fn check_is_deliberate(&self) -> Result<(), Refusal> {
+    pub fn check_is_deliberate(&self) -> Result<(), ProxyError> {
         if self.has_filter() || self.selects_all {
             return Ok(());
         }
-        Err(Refusal::invalid("select calls by resource, consumer, team, state or since, or send all=true"))
+        Err(ProxyError::invalid("select calls by resource, consumer, team, state or since, or send all=true"))
     }
 
     /// Fails if the query has `state` or `since`. Routes that work on whole queues cannot apply these
     /// filters.
-    pub fn check_selects_queues(&self) -> Result<(), Refusal> {
+    pub fn check_selects_queues(&self) -> Result<(), ProxyError> {
         if self.states.is_empty() && self.since.is_none() {
             return Ok(());
         }
-        Err(Refusal::invalid("state and since do not apply here; use resource, consumer or team"))
+        Err(ProxyError::invalid("state and since do not apply here; use resource, consumer or team"))
     }
 }
 
 /// Fails if a body, as JSON or as a form, names the calls to change. It may have a `state`, because the
 /// payload of an alert often does.
-pub fn check_body_has_no_filter(body: &[u8]) -> Result<(), Refusal> {
+pub fn check_body_has_no_filter(body: &[u8]) -> Result<(), ProxyError> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let json = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body);
     let is_in_body = |name: &&str| match &json {
@@ -121,7 +121,7 @@ pub fn check_body_has_no_filter(body: &[u8]) -> Result<(), Refusal> {
         Err(_) => form_urlencoded::parse(body).any(|(key, _)| key == *name),
     };
     match ["resource", "consumer", "team", "ids"].into_iter().find(is_in_body) {
-        Some(name) => Err(Refusal::invalid(format!(
+        Some(name) => Err(ProxyError::invalid(format!(
             "{name}: this route reads no body; select calls in the query, as in ?consumer=NAME, \
              or change one call with DELETE /_calls/ID or POST /_calls/ID/retry"
         ))),

@@ -3,7 +3,7 @@
 //! A store holds refreshes if it may be a copy, because the original store may have used the same refresh
 //! tokens or may still need them.
 
-use tollgate_proxy::{Refusal, Upstreams, tenants::has_refresh_tokens};
+use tollgate_proxy::{ProxyError, Upstreams, tenants::has_refresh_tokens};
 use tracing::info;
 
 use super::viewer::Viewer;
@@ -17,7 +17,7 @@ pub fn warning(deferred: &Deferred, upstreams: &Upstreams) -> Option<String> {
 
 /// Ends the hold, and returns whether refreshes were held. The caller must have authorised
 /// `Action::ResumeRefreshes`.
-pub async fn resume(deferred: &Deferred, viewer: &Viewer) -> Result<bool, Refusal> {
+pub async fn resume(deferred: &Deferred, viewer: &Viewer) -> Result<bool, ProxyError> {
     let was_held = deferred.store.resume_refreshes().await.map_err(store_error)?;
     if was_held {
         info!(by = viewer.name(), "resumed the refreshes of OAuth grants");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tollgate_proxy::{Reason, Refusal, toolkit::Action};
+use tollgate_proxy::{ProxyError, Reason, toolkit::Action};
 use tollgate_proxy_api::calls::Changed;
 use tollgate_store::{CallQueue, Millis, Selector};
 
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 pub(super) async fn resume_queues(
     Api { deferred, context, viewer, .. }: &Api<'_>,
     query: &Query,
-) -> Result<Changed, Refusal> {
+) -> Result<Changed, ProxyError> {
     query.check_selects_queues()?;
     let Some(mut selector) = viewer.narrow(query.queues.clone()) else { return Ok(Changed::default()) };
     let ends_any_pause = viewer.authorise(context, Action::EndAnyPause).await;
@@ -36,13 +36,13 @@ pub(super) async fn resume_queues(
     changed.calls = changed.calls.saturating_sub(changed.still_paused);
     changed.warning = paused_again.first().map(|queue| format!("calls stay paused: {}", queue.detail));
 
-    let Err(refusal) = ends_any_pause else { return Ok(changed) };
+    let Err(error) = ends_any_pause else { return Ok(changed) };
     let mut queues = deferred.store.queues().await.map_err(store_error)?;
     queues
         .retain(|queue| !queue.hold.is_empty() && queue.counts.open() > 0 && selector.selects(&queue.labels));
     if !queues.is_empty() {
         if changed.calls == 0 {
-            return Err(refusal);
+            return Err(error);
         }
         changed.warning = Some("the calls that an administrator has paused stay paused".to_owned());
     }
@@ -54,7 +54,7 @@ async fn paused_after_next_attempt(
     deferred: &Deferred,
     selector: &Selector,
     resumed_at: Millis,
-) -> Result<Vec<CallQueue>, Refusal> {
+) -> Result<Vec<CallQueue>, ProxyError> {
     let deadline = Instant::now() + ATTEMPT_AWAITED_FOR;
     let has_problem =
         |queue: &CallQueue| !queue.problem.is_empty() && queue.problem != Reason::RateLimited.code();

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tollgate_client::{Error, v1::RecordTenantChangeRequest};
 use tollgate_model::TenantChange;
 use tollgate_proxy::{
-    Body, Reason, Refusal, Upstreams,
+    Body, ProxyError, Reason, Upstreams,
     tenants::{FormerGrants, NamedTenant, TenantSecrets, TenantStatus, apply_change, list_tenants},
     toolkit::{Action, Context},
 };
@@ -43,12 +43,12 @@ enum Flag {
 }
 
 impl Flag {
-    fn parse(method: &Method, query: &str) -> Result<Option<Flag>, Refusal> {
+    fn parse(method: &Method, query: &str) -> Result<Option<Flag>, ProxyError> {
         match query {
             "" | "keep_usage=false" | "erase_calls=false" => Ok(None),
             "keep_usage=true" if *method == Method::DELETE => Ok(Some(Flag::KeepUsage)),
             "erase_calls=true" if *method == Method::PUT => Ok(Some(Flag::EraseCalls)),
-            _ => Err(Refusal::invalid(
+            _ => Err(ProxyError::invalid(
                 "the only parameters are keep_usage=true for DELETE, and erase_calls=true for PUT",
             )),
         }
@@ -63,7 +63,7 @@ pub async fn handle(
     upstreams: Arc<Upstreams>,
     is_dedicated: bool,
     request: Request<Body>,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, ProxyError> {
     let (mut parts, body) = request.into_parts();
     let viewer = Viewer::identify(&context, &mut parts).await?;
     if is_dedicated {
@@ -103,14 +103,14 @@ pub async fn handle(
         _ => {
             let message =
                 "use GET /_tenants, POST /_tenants/resume, or GET, PUT or DELETE /_tenants/RESOURCE/TENANT";
-            Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, Reason::NotSupported, message))
+            Err(ProxyError::new(StatusCode::METHOD_NOT_ALLOWED, Reason::NotSupported, message))
         }
     }
 }
 
 impl Api {
     /// Lists the tenants that the viewer may see, or `only` the one with that name.
-    async fn list(&self, only: Option<&str>) -> Result<Vec<Tenant>, Refusal> {
+    async fn list(&self, only: Option<&str>) -> Result<Vec<Tenant>, ProxyError> {
         let tenants = list_tenants(&self.context, &self.upstreams, only).await.map_err(store_unavailable)?;
         let mut by_name: BTreeMap<_, _> =
             tenants.into_iter().map(|tenant| (tenant.name.clone(), tenant)).collect();
@@ -127,7 +127,7 @@ impl Api {
         &self,
         by_name: &mut BTreeMap<String, TenantStatus>,
         only: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProxyError> {
         let Some(deferred) = &self.deferred else { return Ok(()) };
         let queues = deferred.store.queues().await.map_err(store_error)?;
         for queue in queues.iter().filter(|queue| queue.hold == NO_CREDENTIAL) {
@@ -141,8 +141,9 @@ impl Api {
         Ok(())
     }
 
-    async fn show(&self, name: &str) -> Result<Tenant, Refusal> {
-        let unknown = || Refusal::new(StatusCode::NOT_FOUND, Reason::NoCredential, "there is no such tenant");
+    async fn show(&self, name: &str) -> Result<Tenant, ProxyError> {
+        let unknown =
+            || ProxyError::new(StatusCode::NOT_FOUND, Reason::NoCredential, "there is no such tenant");
         let tenant = self.list(Some(name)).await?.pop().ok_or_else(unknown)?;
         Ok(Tenant { refreshes_held: self.refreshes_held(), ..tenant })
     }
@@ -153,7 +154,7 @@ impl Api {
         refreshes::warning(self.deferred.as_ref()?, &self.upstreams)
     }
 
-    async fn resume_refreshes(&self) -> Result<Resumed, Refusal> {
+    async fn resume_refreshes(&self) -> Result<Resumed, ProxyError> {
         let Some(deferred) = &self.deferred else { return Ok(Resumed { resumed_refreshes: false }) };
         Ok(Resumed { resumed_refreshes: refreshes::resume(deferred, &self.viewer).await? })
     }
@@ -168,9 +169,9 @@ impl Api {
         tenant: &NamedTenant,
         fields: BTreeMap<String, String>,
         may_erase_calls: bool,
-    ) -> Result<Tenant, Refusal> {
+    ) -> Result<Tenant, ProxyError> {
         let message = "this proxy cannot connect tenants, because it has no store; start it with --store";
-        let deferred = self.deferred.as_ref().ok_or(Refusal::new(
+        let deferred = self.deferred.as_ref().ok_or(ProxyError::new(
             StatusCode::NOT_IMPLEMENTED,
             Reason::NoStore,
             message,
@@ -205,7 +206,7 @@ impl Api {
     }
 
     /// Removes a tenant with its calls, grants and instances. Every step may be repeated.
-    async fn remove(&self, tenant: &NamedTenant, keeps_usage: bool) -> Result<Removed, Refusal> {
+    async fn remove(&self, tenant: &NamedTenant, keeps_usage: bool) -> Result<Removed, ProxyError> {
         let name = &tenant.instance;
         // `removal` replaces the tenant's secrets, and says which credential files to ignore from now on.
         let removal = tenant.removal();
@@ -231,7 +232,7 @@ impl Api {
             }
             None => {
                 let message = "delete the tenant's credential file first, because this proxy has no store to remember the removal";
-                return Err(Refusal::new(StatusCode::CONFLICT, Reason::WrongState, message));
+                return Err(ProxyError::new(StatusCode::CONFLICT, Reason::WrongState, message));
             }
         }
 
@@ -241,7 +242,7 @@ impl Api {
             let message = format!(
                 "the tenant is removed, but the cluster still has its instance; repeat the request: {error}"
             );
-            Refusal::unavailable(Reason::ClusterUnavailable, message)
+            ProxyError::unavailable(Reason::ClusterUnavailable, message)
         };
         self.forget_in_cluster(tenant, keeps_usage).await.map_err(unfinished)?;
         info!(tenant = name, by = self.viewer.name(), cancelled, "removed a tenant");
@@ -250,7 +251,7 @@ impl Api {
 
     /// Records a change in the cluster's audit log before it is made. The leader checks the caller's rights
     /// once more.
-    async fn audit(&self, tenant: &NamedTenant, change: TenantChange) -> Result<(), Refusal> {
+    async fn audit(&self, tenant: &NamedTenant, change: TenantChange) -> Result<(), ProxyError> {
         let client = self.context.client.clone().with_deadline(CLUSTER_DEADLINE);
         let request = RecordTenantChangeRequest {
             name: tenant.instance.clone(),
@@ -264,12 +265,12 @@ impl Api {
         if matches!(error.reason().as_deref(), Some("NOT_PERMITTED" | "UNAUTHENTICATED")) {
             return Err(not_permitted(&message));
         }
-        Err(Refusal::unavailable(Reason::ClusterUnavailable, message))
+        Err(ProxyError::unavailable(Reason::ClusterUnavailable, message))
     }
 
     /// Erases the tenant's calls, and ends the pauses of the tenant's queues. Returns the number of cancelled
     /// calls.
-    async fn forget_calls(&self, tenant: &NamedTenant) -> Result<u64, Refusal> {
+    async fn forget_calls(&self, tenant: &NamedTenant) -> Result<u64, ProxyError> {
         let Some(store) = self.deferred.as_ref().map(|deferred| &deferred.store) else { return Ok(0) };
         let cancelled = store
             .forget_calls(|queue| tenant.has(&queue.upstream, &queue.resource))
@@ -327,7 +328,7 @@ fn no_new_token(_: &CallQueue) -> Option<String> {
 }
 
 /// Refuses to connect a tenant if that would erase its restored calls.
-async fn check_has_no_calls(deferred: &Deferred, tenant: &NamedTenant) -> Result<(), Refusal> {
+async fn check_has_no_calls(deferred: &Deferred, tenant: &NamedTenant) -> Result<(), ProxyError> {
     let mut waiting = 0;
     let mut finished = 0;
     for queue in deferred.store.queues().await.map_err(store_error)? {
@@ -346,23 +347,23 @@ async fn check_has_no_calls(deferred: &Deferred, tenant: &NamedTenant) -> Result
          customer's; save them with `tollgate calls export --resource '{name}{models}'`, then connect it with --erase-calls or \
          ?erase_calls=true"
     );
-    Err(Refusal::new(StatusCode::CONFLICT, Reason::WrongState, message))
+    Err(ProxyError::new(StatusCode::CONFLICT, Reason::WrongState, message))
 }
 
 /// Finishes a change even if the caller hangs up.
 async fn run_detached<T: Send + 'static>(
-    change: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-) -> Result<T, Refusal> {
+    change: impl Future<Output = Result<T, ProxyError>> + Send + 'static,
+) -> Result<T, ProxyError> {
     tokio::spawn(change)
         .await
-        .unwrap_or_else(|_| Err(Refusal::unavailable(Reason::ShuttingDown, "the proxy is shutting down")))
+        .unwrap_or_else(|_| Err(ProxyError::unavailable(Reason::ShuttingDown, "the proxy is shutting down")))
 }
 
 /// Reads the secrets in a request body. It checks their types by hand, because serde's type errors would
 /// quote the secrets.
-async fn read_fields(body: Body) -> Result<BTreeMap<String, String>, Refusal> {
+async fn read_fields(body: Body) -> Result<BTreeMap<String, String>, ProxyError> {
     let invalid =
-        || Refusal::invalid(r#"the body must be a JSON object of texts, such as {"refresh_token": "…"}"#);
+        || ProxyError::invalid(r#"the body must be a JSON object of texts, such as {"refresh_token": "…"}"#);
     let Value::Object(fields) = read_json(body).await? else { return Err(invalid()) };
     let mut texts = BTreeMap::new();
     for (field, value) in fields {
@@ -388,10 +389,10 @@ fn to_json(tenant: &TenantStatus) -> Tenant {
     }
 }
 
-fn not_permitted(message: &str) -> Refusal {
-    Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message)
+fn not_permitted(message: &str) -> ProxyError {
+    ProxyError::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message)
 }
 
-fn store_unavailable(problem: String) -> Refusal {
-    Refusal::unavailable(Reason::StoreUnavailable, problem)
+fn store_unavailable(problem: String) -> ProxyError {
+    ProxyError::unavailable(Reason::StoreUnavailable, problem)
 }

@@ -10,7 +10,7 @@ use http::request::Parts;
 use tokio::time::Instant;
 use tollgate_client::v1::Permission;
 use tollgate_proxy::{
-    Refusal,
+    ProxyError,
     toolkit::{Action, Bearer, Context, DECISION_TIME, take_token},
 };
 use tollgate_store::{QueueLabels, Selector};
@@ -38,7 +38,7 @@ pub enum Right {
 }
 
 impl Viewer {
-    pub async fn identify(context: &Context, request: &mut Parts) -> Result<Viewer, Refusal> {
+    pub async fn identify(context: &Context, request: &mut Parts) -> Result<Viewer, ProxyError> {
         let bearer = context
             .access
             .authorise(Action::Enter, take_token(request)?, Instant::now() + DECISION_TIME)
@@ -48,7 +48,7 @@ impl Viewer {
     }
 
     /// Fails unless the viewer may perform the action.
-    pub async fn authorise(&self, context: &Context, action: Action<'_>) -> Result<(), Refusal> {
+    pub async fn authorise(&self, context: &Context, action: Action<'_>) -> Result<(), ProxyError> {
         let secret = self.secret().map(str::to_owned);
         context.access.authorise(action, secret, Instant::now() + DECISION_TIME).await.map(drop)
     }
@@ -68,16 +68,16 @@ impl Viewer {
     }
 
     /// Fails unless the viewer may change the calls of a queue that it may follow.
-    pub fn check_may_change(&self, queue: &QueueLabels) -> Result<(), Refusal> {
+    pub fn check_may_change(&self, queue: &QueueLabels) -> Result<(), ProxyError> {
         if self.may(Right::Change, queue) {
             return Ok(());
         }
-        let mut refusal = Action::ChangeCalls.refusal();
+        let mut error = Action::ChangeCalls.not_permitted();
         if queue.team != self.team {
             "the call was deferred without a token, so changing it needs `administration`"
-                .clone_into(&mut refusal.message);
+                .clone_into(&mut error.message);
         }
-        Err(refusal)
+        Err(error)
     }
 
     /// The team of the viewer's token, unless that token gives access to all teams.

@@ -26,14 +26,14 @@ pub(crate) enum Decision {
     Share(SharedResult),
     /// A limit has no room for the request, or the resource is paused or otherwise unavailable.
     Deny(Denial),
-    /// The request fits. The [`Plan`] says what to debit.
+    /// The request fits. The [`DebitPlan`] says what to debit.
     Grant,
 }
 
 /// The resource, key and amounts that a grant will debit. It is an out parameter rather than a part of
 /// [`Decision`], to avoid moving it from function to function.
 #[derive(Default)]
-pub(crate) struct Plan {
+pub(crate) struct DebitPlan {
     /// The index of the alternative resource that grants the request.
     pub alternative: u32,
     /// The position of the granting resource in the table of all resources.
@@ -57,7 +57,7 @@ impl Limiter {
     /// Decides and applies the request, considering only the alternative resources whose indexes are in
     /// `among`.
     pub(crate) fn acquire(&mut self, acquire: &Acquire, among: RangeInclusive<u32>) -> CommandResult {
-        let mut plan = Plan::default();
+        let mut plan = DebitPlan::default();
         match self.decide(acquire, among.clone(), self.now, &mut plan)? {
             Decision::Grant => self.grant_or_fall_back(acquire, &mut plan, *among.end()),
             Decision::Share(result) => Ok(CommandOutcome::Shared(result)),
@@ -80,7 +80,7 @@ impl Limiter {
     fn grant_or_fall_back(
         &mut self,
         acquire: &Acquire,
-        plan: &mut Plan,
+        plan: &mut DebitPlan,
         last_alternative: u32,
     ) -> CommandResult {
         let remaining_alternatives = plan.alternative + 1..=last_alternative;
@@ -98,8 +98,8 @@ impl Limiter {
         }
     }
 
-    /// Implements [`Limiter::refuse`]: returns the denial or error for a request that needs no log entry, or
-    /// else `None`.
+    /// Implements [`Limiter::precheck`]: returns the denial or error for a request that needs no log entry,
+    /// or else `None`.
     ///
     /// Four outcomes debit nothing, but still need a log entry:
     ///
@@ -111,7 +111,7 @@ impl Limiter {
     /// * A cached result, because it may have been invalidated through another leader.
     /// * An error for too many counters or leases, because only the grant detects it, after dropping idle
     ///   counters.
-    pub(crate) fn refuse_acquire(
+    pub(crate) fn precheck_acquire(
         &self,
         acquire: &Acquire,
         among: RangeInclusive<u32>,
@@ -123,7 +123,7 @@ impl Limiter {
             Ok(false) => return None,
             Err(no_room_for_instance) => return Some(Err(no_room_for_instance)),
         }
-        match self.decide(acquire, among, now, &mut Plan::default()) {
+        match self.decide(acquire, among, now, &mut DebitPlan::default()) {
             Ok(Decision::Replay(_) | Decision::Share(_) | Decision::Grant) => None,
             Ok(Decision::Deny(denial)) => Some(Ok(CommandOutcome::Denied(denial))),
             Err(rejection) => Some(Err(rejection)),
@@ -137,7 +137,7 @@ impl Limiter {
         acquire: &Acquire,
         among: RangeInclusive<u32>,
         now: Stamp,
-        plan: &mut Plan,
+        plan: &mut DebitPlan,
     ) -> Result<Decision, CommandError> {
         if let Some(request_id) = &acquire.request_id
             && let Some(granted) = self.request_ids.get(request_id, now.cluster)
@@ -206,7 +206,7 @@ pub(crate) fn choose_key(
     acquire: &Acquire,
     log_version: LogVersion,
     now: Stamp,
-    plan: &mut Plan,
+    plan: &mut DebitPlan,
 ) -> Result<(), Denial> {
     let resource = &*state.effective;
     let budget_context = BudgetContext::of(resource, &acquire.consumer);

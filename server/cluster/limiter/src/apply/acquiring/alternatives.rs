@@ -2,13 +2,13 @@
 //!
 //! The *alternatives* are numbered: 0 is the request's main resource, and its fallback resources begin at 1.
 //!
-//! For each resource, `choose_key` looks for an API key whose limits have room. The result is a `Plan`: the
-//! resource, key and amounts that the grant will debit.
+//! For each resource, `choose_key` looks for an API key whose limits have room. The result is a `DebitPlan`:
+//! the resource, key and amounts that the grant will debit.
 
 use std::ops::RangeInclusive;
 
 use super::{
-    acquire::{Plan, choose_key, is_sooner},
+    acquire::{DebitPlan, choose_key, is_sooner},
     request,
 };
 use crate::{
@@ -31,7 +31,7 @@ impl Limiter {
         acquire: &Acquire,
         among: RangeInclusive<u32>,
         now: Stamp,
-        plan: &mut Plan,
+        plan: &mut DebitPlan,
     ) -> Result<Result<(), Denial>, CommandError> {
         // Fast path: almost all requests name a single resource, and need not be copied.
         if *among.end() == MAIN_RESOURCE {

@@ -4,7 +4,7 @@
 //! denied request debits no limit.
 
 use super::{
-    acquire::Plan,
+    acquire::DebitPlan,
     evaluate::evaluate,
     request::{self, CallLabels, Demands},
 };
@@ -29,7 +29,7 @@ impl Limiter {
         let without_request_id = Acquire { request_id: None, ..acquire.clone() };
         let _ = self.grant(
             &without_request_id,
-            &mut Plan { alternative: 0, position, key: acquire.key.clone(), demands },
+            &mut DebitPlan { alternative: 0, position, key: acquire.key.clone(), demands },
         );
     }
 }

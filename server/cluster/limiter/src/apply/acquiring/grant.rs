@@ -15,7 +15,7 @@ use self::{
     new_permit::{NewPermit, needs_lease},
 };
 use super::{
-    acquire::Plan,
+    acquire::DebitPlan,
     request::{CallLabels, Demand},
 };
 use crate::{
@@ -36,7 +36,7 @@ const MAIN_RESOURCE: u32 = 0;
 impl Limiter {
     /// Grants the `original` request at the resource and API key that `decide` has chosen in `plan`. Fails
     /// without debiting anything if there are too many counters or leases.
-    pub(crate) fn grant(&mut self, original: &Acquire, plan: &mut Plan) -> CommandResult {
+    pub(crate) fn grant(&mut self, original: &Acquire, plan: &mut DebitPlan) -> CommandResult {
         match plan.alternative {
             // The request already describes its main resource, so it need not be copied.
             MAIN_RESOURCE => self.grant_at_resource(original, original, plan),
@@ -49,7 +49,12 @@ impl Limiter {
 
     /// Grants the request at the chosen resource. `original` is the request with all its fallback resources,
     /// and `acquire` is the request as it applies to the chosen resource.
-    fn grant_at_resource(&mut self, original: &Acquire, acquire: &Acquire, plan: &mut Plan) -> CommandResult {
+    fn grant_at_resource(
+        &mut self,
+        original: &Acquire,
+        acquire: &Acquire,
+        plan: &mut DebitPlan,
+    ) -> CommandResult {
         let now = self.now;
         let log_version = self.log_version;
 
@@ -146,7 +151,7 @@ fn check_room_for_lease(permits: &Permits, team: Option<TokenId>, quota: u64) ->
 fn record_grant(
     state: &mut ResourceState,
     acquire: &Acquire,
-    plan: &Plan,
+    plan: &DebitPlan,
     new_permit: &NewPermit,
     last_entry: &mut LastEntry,
     log_version: LogVersion,

@@ -41,7 +41,7 @@ proptest! {
     #[test]
     fn the_precheck_of_a_command_rejects_it_with_the_same_result_as_applying_it(log in random_log(any_command(), 40)) {
         for_each_transition(&log, |Transition { before, stamp, command, result, .. }| {
-            let predicted_refusal = before.refuse(stamp, command);
+            let predicted_refusal = before.precheck(stamp, command);
             match predicted_refusal {
                 Some(refused) => prop_assert_eq!(&refused, result),
                 None if permit_request(command).is_some() => prop_assert!(

@@ -9,7 +9,7 @@ use crate::{
     apply::{
         Limiter,
         acquiring::{
-            acquire::{Plan, choose_key, is_sooner},
+            acquire::{DebitPlan, choose_key, is_sooner},
             gate,
             request::CallLabels,
         },
@@ -102,7 +102,7 @@ impl Limiter {
             // This key is available. Find the limit that denies it, and keep the line with the shortest wait.
             let request_for_key = Acquire { key: key.clone(), ..acquire.clone() };
             if let Err(denial) =
-                choose_key(state, &request_for_key, self.log_version, now, &mut Plan::default())
+                choose_key(state, &request_for_key, self.log_version, now, &mut DebitPlan::default())
                 && soonest_denial.as_ref().is_none_or(|soonest_denial| is_sooner(&denial, soonest_denial))
             {
                 line = self.basic_obstacle(&denial, acquire).line;

@@ -15,7 +15,7 @@ use crate::{
     apply::{
         Limiter,
         acquiring::{
-            acquire::{Decision, Plan},
+            acquire::{DebitPlan, Decision},
             request::{CallLabels, Demand},
         },
         budgets::{BudgetContext, claim::Claim},
@@ -60,7 +60,7 @@ impl Limiter {
         urgent: UrgentTraffic,
     ) -> Result<Result<Vec<Passage>, Denial>, CommandError> {
         let now = self.now.max(stamp);
-        let mut plan = Plan::default();
+        let mut plan = DebitPlan::default();
         match self.decide(acquire, alternative..=alternative, now, &mut plan)? {
             Decision::Deny(denial) => Ok(Err(denial)),
             Decision::Replay(_) | Decision::Share(_) => Ok(Ok(Vec::new())),
@@ -74,7 +74,7 @@ impl Limiter {
         &self,
         acquire: &Acquire,
         alternative: u32,
-        plan: &Plan,
+        plan: &DebitPlan,
         urgent: UrgentTraffic,
         now: Stamp,
     ) -> Vec<Passage> {

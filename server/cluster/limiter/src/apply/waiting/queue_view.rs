@@ -90,10 +90,10 @@ impl Limiter {
         }
     }
 
-    /// Like [`Limiter::refuse`], but takes a request instead of a command. Returns the denial or error if the
-    /// request would fail.
-    pub fn refusal(&self, stamp: Stamp, acquire: &Acquire) -> Option<CommandResult> {
-        self.refuse_acquire(acquire, acquire.choices(), self.now.max(stamp))
+    /// Like [`Limiter::precheck`], but takes a request instead of a command. Returns the denial or error if
+    /// the request would fail.
+    pub fn denial_or_error(&self, stamp: Stamp, acquire: &Acquire) -> Option<CommandResult> {
+        self.precheck_acquire(acquire, acquire.choices(), self.now.max(stamp))
     }
 
     /// The reason that names the request's circuit, if that circuit is not closed.

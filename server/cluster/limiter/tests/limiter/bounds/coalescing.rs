@@ -131,7 +131,7 @@ fn a_new_coalesced_call_is_rejected_while_10_000_are_in_flight() {
 
     // The check that the leader makes before it writes a command to the log gives the same error.
     let command = Command::from(coalesced_request("acme", 10_000));
-    assert_eq!(fixture.limiter.refuse(fixture.stamp, &command), Some(full));
+    assert_eq!(fixture.limiter.precheck(fixture.stamp, &command), Some(full));
 
     // A request for a call that is already in flight gets no error, but the usual denial that makes it wait
     // for the result.

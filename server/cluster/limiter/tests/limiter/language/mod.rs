@@ -256,7 +256,7 @@ impl ScriptRunner {
 
     fn refuse(&self, args: &mut ArgumentConsumer) -> Output {
         let command = Command::from(parse::acquire(args)?);
-        let refused = self.limiter.refuse(self.stamp, &command);
+        let refused = self.limiter.precheck(self.stamp, &command);
         Ok(refused.map_or("not refused: propose it".into(), |answer| show::command_result(&answer)))
     }
 

@@ -20,7 +20,7 @@ use tollgate_proto::v1;
 use tonic::Code;
 use tonic_types::StatusExt;
 
-use crate::status::Failure;
+use crate::status::ApiError;
 
 /// The maximum size of an error. gRPC sends errors in headers, and clients accept only 8 KiB of headers.
 const ERROR_BYTES_MAX: usize = 8 << 10;
@@ -110,8 +110,8 @@ pub fn is_field_of(message: &str, path: &str) -> bool {
 
 /// Checks that the error is small, and names only fields of `message`. An unknown permit id yields
 /// `PERMIT_NOT_FOUND` instead.
-fn check_error_names_field(failure: impl Into<Failure>, message: &str) -> Result<(), TestCaseError> {
-    let failure: Failure = failure.into();
+fn check_error_names_field(failure: impl Into<ApiError>, message: &str) -> Result<(), TestCaseError> {
+    let failure: ApiError = failure.into();
     let status = failure.into_status();
     prop_assert!(status.message().len() + status.details().len() < ERROR_BYTES_MAX, "{:?}", status);
     let details = status.get_error_details();

@@ -9,7 +9,7 @@ use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
 use super::*;
-use crate::{grpc::permit::Permits, status::Failure};
+use crate::{grpc::permit::Permits, status::ApiError};
 
 /// Long enough to get the largest response margin, so that a loaded machine also responds in time.
 const DEADLINE: Duration = Duration::from_secs(1);
@@ -153,7 +153,7 @@ async fn metrics_count_grpc_calls_by_method_and_status_code() {
 }
 
 /// Each error, with its expected gRPC code and reason.
-fn error_mappings() -> Vec<(Failure, Code, &'static str)> {
+fn error_mappings() -> Vec<(ApiError, Code, &'static str)> {
     let limit = LimitName::new("daily").unwrap();
     let wait = Nanos::from_millis(50);
     let violation = Violation::new("cost", "is too much");

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::{
     http::{plain::body, transcode},
-    status::Failure,
+    status::ApiError,
 };
 
 /// The format of messages.
@@ -51,10 +51,10 @@ impl Codec {
                 }
 
                 // The JSON is not canonical. The slower reader accepts looser forms, and explains errors.
-                let json = body::json(&message).map_err(Failure::into_status)?;
+                let json = body::json(&message).map_err(ApiError::into_status)?;
                 match json::read(descriptor, &json, json::Bytes::Base64) {
                     Ok(message) => Ok(message.encode_to_vec().into()),
-                    Err(invalid) => Err(Failure::from(invalid).into_status()),
+                    Err(invalid) => Err(ApiError::from(invalid).into_status()),
                 }
             }
         }

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     grpc::{MESSAGE_BYTES_MAX, PREFIX_BYTES},
     http::{SharedState, rpc},
-    status::Failure,
+    status::ApiError,
 };
 
 /// The content types of streaming calls.
@@ -194,5 +194,5 @@ impl MessageReader {
 }
 
 fn invalid(problem: impl std::fmt::Display) -> Status {
-    Failure::from(Invalid::field("(message)", problem)).into_status()
+    ApiError::from(Invalid::field("(message)", problem)).into_status()
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     http::{SharedState, plain::body, rpc},
-    status::Failure,
+    status::ApiError,
 };
 
 /// The content types of unary calls.
@@ -32,7 +32,7 @@ pub async fn call(
     codec: Codec,
 ) -> Result<Response, Status> {
     let timeout = timeout(&head.headers)?;
-    let body = body::read(&head.headers, body).await.map_err(Failure::into_status)?;
+    let body = body::read(&head.headers, body).await.map_err(ApiError::into_status)?;
     let request = codec.decode(&method.input(), body)?;
     let answer = rpc::call(state.grpc.clone(), head.uri.path(), head, timeout, &request).await?;
     let mut response = Response::new(Body::from(codec.encode(&method.output(), answer.message)?));

@@ -9,10 +9,10 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::{Map, Value};
 use tollgate_definitions::{message::Invalid, text};
 
-use crate::{grpc::MESSAGE_BYTES_MAX, status::Failure};
+use crate::{grpc::MESSAGE_BYTES_MAX, status::ApiError};
 
 /// Reads a request body of at most [`MESSAGE_BYTES_MAX`] bytes.
-pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Failure> {
+pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
     // The decompression layer removes this header when it decodes a body, so any remaining encoding is
     // unsupported.
     if let Some(encoding) = headers.get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity") {
@@ -28,7 +28,7 @@ pub async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, Failure> {
 }
 
 /// Parses a body as JSON, after converting it to UTF-8. An empty body counts as an empty object.
-pub fn json(body: &Bytes) -> Result<Value, Failure> {
+pub fn json(body: &Bytes) -> Result<Value, ApiError> {
     if body.is_empty() {
         return Ok(Value::Object(Map::new()));
     }

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use super::json;
-use crate::status::{CONFLICTS_WITH, Failure};
+use crate::status::{ApiError, CONFLICTS_WITH};
 
 /// Why a request failed.
 pub struct Error {
@@ -68,8 +68,8 @@ impl From<Status> for Error {
     }
 }
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Error {
+impl From<ApiError> for Error {
+    fn from(failure: ApiError) -> Error {
         failure.into_status().into()
     }
 }

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::{Error, body};
 use crate::{
     http::{SharedState, descriptors::method, rpc},
-    status::Failure,
+    status::ApiError,
 };
 
 /// A request to a plain HTTP route (`/v1/...`).
@@ -35,7 +35,7 @@ impl FromRequest<SharedState> for PlainRequest {
             return Err(Error::not_json());
         }
         let Value::Object(mut fields) = body::json(&body)? else {
-            return Err(Failure::from(Invalid::field("(message)", "must be an object: { … }")).into());
+            return Err(ApiError::from(Invalid::field("(message)", "must be an object: { … }")).into());
         };
         let query = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
         fields.extend(query.map(|(name, value)| (name.into_owned(), Value::String(value.into_owned()))));
@@ -61,7 +61,7 @@ impl PlainRequest {
         match self.fields.insert(field.to_owned(), value.clone()) {
             Some(in_body) if in_body != value && !in_body.is_null() => {
                 let problem = format_args!("is {value} in the address and {in_body} in the body");
-                Err(Failure::from(Invalid::field(field, problem)).into())
+                Err(ApiError::from(Invalid::field(field, problem)).into())
             }
             _ => Ok(()),
         }
@@ -86,7 +86,7 @@ impl PlainRequest {
     pub fn encode_input(&self, method_name: &str, request: &Value) -> Result<Vec<u8>, Error> {
         let path = grpc_path(method_name);
         let descriptor = method(&path).ok_or_else(|| Status::unimplemented(path))?;
-        let message = json::read(&descriptor.input(), request, Bytes::Text).map_err(Failure::from)?;
+        let message = json::read(&descriptor.input(), request, Bytes::Text).map_err(ApiError::from)?;
         Ok(message.encode_to_vec())
     }
 

@@ -25,7 +25,7 @@ use crate::{
 
 /// The reply to a call that failed authorisation. It is `Ok` where the rejection must look like an ordinary
 /// result, such as "this permit has ended".
-pub type Rejection = Box<Result<Reply, ReplicaError>>;
+pub type EarlyReply = Box<Result<Reply, ReplicaError>>;
 
 /// The state from which calls are authorised.
 pub struct Access<'a> {
@@ -36,7 +36,7 @@ pub struct Access<'a> {
 impl Access<'_> {
     /// Authorises a call for the token `id`. Returns the call, restricted to the token's scope, or the reply
     /// that rejects it.
-    pub fn authorise(&self, id: TokenId, mut call: Call, now: WallTime) -> Result<Call, Rejection> {
+    pub fn authorise(&self, id: TokenId, mut call: Call, now: WallTime) -> Result<Call, EarlyReply> {
         let token = self.valid_token(id, now).ok_or_else(|| Box::new(Err(ReplicaError::TokenEnded)))?;
         let team = self.machine.limiter().tokens().team(id);
         self.check_and_restrict_call(token, team, &mut call)?;
@@ -55,7 +55,7 @@ impl Access<'_> {
         token: &Token,
         team: TokenId,
         call: &mut Call,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), EarlyReply> {
         use Permission::{Administration, Permits};
         match call {
             Call::Command { command, .. } => self.check_and_restrict_command(token, team, command),
@@ -84,7 +84,7 @@ impl Access<'_> {
         token: &Token,
         team: TokenId,
         command: &mut Command,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), EarlyReply> {
         use Permission::{Administration, Permits};
         match command {
             Command::Acquire(acquire) => check_acquire(token, acquire),
@@ -142,7 +142,7 @@ impl Access<'_> {
 
 /// Checks the token's permission for a query. A listing is narrowed to the token's resources by setting its
 /// filter, `within`. An empty filter lists everything.
-fn check_and_restrict_query(token: &Token, team: TokenId, query: &mut Query) -> Result<(), Rejection> {
+fn check_and_restrict_query(token: &Token, team: TokenId, query: &mut Query) -> Result<(), EarlyReply> {
     use Permission::{Administration, Reading};
     match query {
         Query::Resource(name) => check_on_resource(token, administration_or_reading(token), name),
@@ -215,7 +215,7 @@ fn tag_with_team(team: TokenId, call: &mut Call) {
     }
 }
 
-fn check_acquire(token: &Token, acquire: &Acquire) -> Result<(), Rejection> {
+fn check_acquire(token: &Token, acquire: &Acquire) -> Result<(), EarlyReply> {
     acquire.resources().try_for_each(|resource| check_on_resource(token, Permission::Permits, resource))?;
     if !token.allows_consumer(&acquire.consumer) {
         return Err(not_permitted(Permission::Permits, "this consumer"));
@@ -223,7 +223,7 @@ fn check_acquire(token: &Token, acquire: &Acquire) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_permission(token: &Token, permission: Permission) -> Result<(), Rejection> {
+fn check_permission(token: &Token, permission: Permission) -> Result<(), EarlyReply> {
     let allowed = match permission {
         Permission::Permits => token.permissions.permits,
         Permission::Reading => token.permissions.reading,
@@ -237,7 +237,7 @@ fn check_on_resource(
     token: &Token,
     permission: Permission,
     resource: &ResourceName,
-) -> Result<(), Rejection> {
+) -> Result<(), EarlyReply> {
     check_permission(token, permission)?;
     if !token.covers(resource) {
         return Err(not_permitted(permission, resource.as_str()));
@@ -247,7 +247,7 @@ fn check_on_resource(
 
 /// Checks that the token may change `resource`. For a template, the token must cover every name that the
 /// template matches, because the change affects all those resources.
-fn check_administers(token: &Token, resource: &ResourceName) -> Result<(), Rejection> {
+fn check_administers(token: &Token, resource: &ResourceName) -> Result<(), EarlyReply> {
     check_on_resource(token, Permission::Administration, resource)?;
     if !token.covers_whole(resource) {
         let instances = format!("{resource}*, which the template matches");
@@ -257,7 +257,7 @@ fn check_administers(token: &Token, resource: &ResourceName) -> Result<(), Rejec
 }
 
 /// Checks that the token has `permission` on all resources, as calls that affect the whole cluster require.
-fn check_cluster_wide(token: &Token, permission: Permission) -> Result<(), Rejection> {
+fn check_cluster_wide(token: &Token, permission: Permission) -> Result<(), EarlyReply> {
     check_permission(token, permission)?;
     if !token.covers_everything() {
         return Err(not_permitted(permission, "the whole cluster"));
@@ -265,6 +265,6 @@ fn check_cluster_wide(token: &Token, permission: Permission) -> Result<(), Rejec
     Ok(())
 }
 
-fn not_permitted(permission: Permission, on: &str) -> Rejection {
+fn not_permitted(permission: Permission, on: &str) -> EarlyReply {
     Box::new(Err(ReplicaError::NotPermitted { permission, on: on.to_owned() }))
 }

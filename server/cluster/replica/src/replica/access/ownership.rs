@@ -4,12 +4,12 @@
 
 use tollgate_limiter::{CommandError, HeldSlot, Holder, PermitId, Report, Token, TokenId, seeded_bug};
 
-use super::{Access, Rejection};
+use super::{Access, EarlyReply};
 
 impl Access<'_> {
     /// Checks that the token may renew and release the permit. A rejection may come from outdated state: the
     /// permit may have been granted in a log entry that this node has not applied yet.
-    pub fn check_permit(&self, token: &Token, team: TokenId, permit: PermitId) -> Result<(), Rejection> {
+    pub fn check_permit(&self, token: &Token, team: TokenId, permit: PermitId) -> Result<(), EarlyReply> {
         let covers_all_consumers = token.consumers.is_empty();
         let is_unrestricted =
             token.covers_everything() && covers_all_consumers && self.ignores_teams(token, permit);
@@ -24,7 +24,7 @@ impl Access<'_> {
 
     /// Checks a feedback report, and clears its permit id if the token may not access that permit. The
     /// reported vendor response is still processed.
-    pub fn check_report(&self, token: &Token, team: TokenId, report: &mut Report) -> Result<(), Rejection> {
+    pub fn check_report(&self, token: &Token, team: TokenId, report: &mut Report) -> Result<(), EarlyReply> {
         let Some(permit) = report.permit else { return Ok(()) };
         let limiter = self.machine.limiter();
         // If the resource is unknown too, the report passes here, and fails when it is applied.
@@ -79,7 +79,7 @@ impl Access<'_> {
 }
 
 /// Builds a rejection that looks like an ordinary error from the limiter.
-fn rejected(error: CommandError) -> Rejection {
+fn rejected(error: CommandError) -> EarlyReply {
     // The call itself succeeds (`Ok`), and its reply carries the error.
     Box::new(Ok(Err(error).into()))
 }

@@ -20,7 +20,7 @@ use crate::{
     replica::{
         CallSubject, Effect,
         node::{
-            Node,
+            ReplicaState,
             apply::{AppliedCommands, EntryKind},
         },
     },
@@ -30,7 +30,7 @@ impl<C> Leader<C> {
     /// Applies a committed entry, which this leader or an earlier leader has proposed.
     pub fn apply(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         committed: &RaftEntry,
         now: ClockReading,
     ) -> Result<(), Fatal> {
@@ -52,7 +52,7 @@ impl<C> Leader<C> {
     /// callers.
     fn apply_commands(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         committed: &RaftEntry,
         now: ClockReading,
     ) -> Result<(), Fatal> {
@@ -116,7 +116,7 @@ impl<C> Leader<C> {
 
     /// Shows the log entry that was just applied to the controller. Its restrictions go into the next entry,
     /// ahead of the requests that they may restrict.
-    fn run_controller(&mut self, node: &Node<C>) {
+    fn run_controller(&mut self, node: &ReplicaState<C>) {
         let restrictions = self.controller.observe(node.machine.limiter());
         if restrictions.is_empty() {
             return;
@@ -135,7 +135,7 @@ impl<C> Leader<C> {
     /// `applied`.
     fn reply_to_callers(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         proposal: Proposal<C>,
         applied: &mut AppliedCommands,
         now: ClockReading,
@@ -172,7 +172,7 @@ impl<C> Leader<C> {
     /// the queue and gets no reply yet.
     fn finish_command(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         command: Command,
         call: OpenCall<C>,
         mut result: Box<CommandResult>,
@@ -196,7 +196,7 @@ impl<C> Leader<C> {
     /// ahead, and when a job should come back.
     pub(super) fn send_result(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         call: OpenCall<C>,
         mut result: Box<CommandResult>,
         about: CallSubject,
@@ -218,7 +218,7 @@ impl<C> Leader<C> {
 
 /// Reports the circuit breakers that the last applied entry opened or closed. Also reports limits that count
 /// nothing, such as a limit on LLM tokens whose calls state no amount.
-fn report_circuits_and_uncounted_limits<C>(node: &mut Node<C>) {
+fn report_circuits_and_uncounted_limits<C>(node: &mut ReplicaState<C>) {
     let changes = node.machine.limiter().circuit_changes().iter().cloned();
     node.effects.extend(changes.map(|change| Effect::CircuitChanged(Box::new(change))));
     for limit in node.machine.limiter().uncounted_limits().to_vec() {

@@ -14,7 +14,7 @@ use super::Leader;
 use crate::{
     call::{Call, CallNumber},
     entry::{Change, encode},
-    replica::node::Node,
+    replica::node::ReplicaState,
 };
 
 /// The callers of audited changes that this leader has not proposed yet.
@@ -34,7 +34,7 @@ impl<C> Leader<C> {
     /// may forward a call without naming its caller. The call's token is then recorded instead.
     pub(super) fn record_actor(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         call: &Call,
         number: CallNumber,
         actor: Option<Box<Actor>>,
@@ -69,7 +69,12 @@ impl<C> Leader<C> {
     /// Encodes the context of a Raft configuration change: the membership change, followed by its time and
     /// caller. `has_caller` is false for a change that the leader starts by itself, such as the promotion of
     /// a learner.
-    pub(super) fn change_context(&self, node: &Node<C>, change: &Change, has_caller: bool) -> Vec<u8> {
+    pub(super) fn change_context(
+        &self,
+        node: &ReplicaState<C>,
+        change: &Change,
+        has_caller: bool,
+    ) -> Vec<u8> {
         let mut context = encode(change);
         if node.machine.log_version() >= LogVersion::AUDIT {
             let Attribution { membership_actor, now, .. } = &self.attribution;

@@ -55,7 +55,7 @@ use self::{
 };
 use super::{
     Effect,
-    node::{Node, view::Role},
+    node::{ReplicaState, view::Role},
 };
 use crate::{call::ReplicaError, entry::Registration};
 
@@ -65,7 +65,8 @@ const QUEUED_MAX: usize = 8_192;
 /// Ticks between two checks for proxies that have stopped reporting.
 const SWEEP_TICKS: u64 = 20;
 
-/// One term of this node as the leader. Its methods borrow the [`Node`] for the state that outlasts the term.
+/// One term of this node as the leader. Its methods borrow the [`ReplicaState`] for the state that outlasts
+/// the term.
 pub struct Leader<C> {
     term: u64,
     /// Whether the first log entry of the term was applied. The state then contains everything that earlier
@@ -144,7 +145,7 @@ impl<C> Leader<C> {
         self.is_established
     }
 
-    pub fn role(&self, node: &Node<C>) -> Role {
+    pub fn role(&self, node: &ReplicaState<C>) -> Role {
         // A new cluster cannot serve until its clock has started, which needs wall clock readings from a
         // quorum.
         let has_clock_started = node.machine.limiter().now() != Stamp::default();
@@ -156,7 +157,7 @@ impl<C> Leader<C> {
     }
 
     /// Marks this leader as established once it has applied the first entry of its term.
-    pub fn establish_if_ready(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub fn establish_if_ready(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         let has_applied_own_entry = node.machine.term() == self.term;
         if !self.is_established && (has_applied_own_entry || seeded_bug!("answers-before-its-noop")) {
             self.is_established = true;
@@ -174,7 +175,7 @@ impl<C> Leader<C> {
     }
 
     /// Runs the leader's periodic checks.
-    pub fn tick(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub fn tick(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         self.request_entry_if_lease_is_due(node, now);
         self.check_session_timeouts(node, now);
         self.sample_queues_if_due(node, now);
@@ -194,14 +195,14 @@ impl<C> Leader<C> {
     }
 
     /// Passes the queued commands and queries to Raft, and a transfer of leadership that is due.
-    pub fn flush(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub fn flush(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         self.propose(node, now);
         self.begin_read_round(node);
         self.advance_transfer(node);
     }
 
     /// Ends the leadership, and replies to all open calls.
-    pub fn step_down(self, node: &mut Node<C>) {
+    pub fn step_down(self, node: &mut ReplicaState<C>) {
         let leader = node.known_leader(Role::NotLeader);
         self.forward_undelivered_permits(node);
 
@@ -236,7 +237,7 @@ impl<C> Leader<C> {
 
     /// Forwards the permits that are still to be given back to the next leader. Commands that were already
     /// proposed may still commit, but giving a permit back twice is harmless.
-    fn forward_undelivered_permits(&self, node: &mut Node<C>) {
+    fn forward_undelivered_permits(&self, node: &mut ReplicaState<C>) {
         let proposed = self.proposals.iter().flat_map(|proposal| &proposal.entry.commands);
         for command in proposed.chain(self.command_queue.commands()) {
             if let Command::GiveBack(permit) = command {

@@ -7,12 +7,12 @@ use tollgate_limiter::{Priority, QueuedAhead, Work};
 use tollgate_queue::{ConsumerWaiting, QueueTime};
 
 use super::Leader;
-use crate::replica::{Effect, EstimateJob, node::Node};
+use crate::replica::{Effect, EstimateJob, node::ReplicaState};
 
 impl<C> Leader<C> {
     /// Asks the driver to estimate in the background how long `work` would take, on a copy of the current
     /// state.
-    pub(super) fn plan(&mut self, node: &mut Node<C>, work: Work, queue_time: QueueTime, caller: C) {
+    pub(super) fn plan(&mut self, node: &mut ReplicaState<C>, work: Work, queue_time: QueueTime, caller: C) {
         let limiter = node.machine.limiter().clone();
         let ahead = self.waiting_ahead(&work, queue_time);
         let planning = Box::new(EstimateJob { limiter, stamp: queue_time.stamp, work, ahead });

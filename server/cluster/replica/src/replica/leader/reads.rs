@@ -15,7 +15,7 @@ use tollgate_runtime::clock::ClockReading;
 use super::Leader;
 use crate::{
     call::{Activity, Query, Reply, Troubles},
-    replica::{access::Rejection, monitoring::activity, node::Node},
+    replica::{access::EarlyReply, monitoring::activity, node::ReplicaState},
 };
 
 /// The maximum number of rounds in flight in which a quorum confirms that this node still leads. Further
@@ -31,7 +31,7 @@ pub enum Read {
     /// A query, with the caller's token.
     Query(Query, Option<TokenId>),
     /// The prepared reply to a rejected call.
-    Refused(Rejection),
+    Refused(EarlyReply),
 }
 
 /// The pending reads of one term.
@@ -103,12 +103,12 @@ impl<C> Reads<C> {
 
 impl<C> Leader<C> {
     /// Sends `rejection` once a quorum has confirmed that this node still leads.
-    pub fn reject_once_confirmed(&mut self, rejection: Rejection, caller: C) {
+    pub fn reject_once_confirmed(&mut self, rejection: EarlyReply, caller: C) {
         self.reads.queue(Read::Refused(rejection), caller);
     }
 
     /// Asks a quorum to confirm that this node still leads, so that the queued reads can be answered.
-    pub(super) fn begin_read_round(&mut self, node: &mut Node<C>) {
+    pub(super) fn begin_read_round(&mut self, node: &mut ReplicaState<C>) {
         if let Some(number) = self.reads.begin_round() {
             node.raw.read_index(number.to_be_bytes().to_vec());
         }
@@ -127,7 +127,7 @@ impl<C> Leader<C> {
 
     /// Answers the queries for which a quorum has confirmed this node's leadership, once the log is applied
     /// up to the commit index of that confirmation.
-    pub fn answer_reads(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub fn answer_reads(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let applied = node.machine.index();
         while let Some(reads) = self.reads.take_answerable(applied) {
@@ -144,7 +144,7 @@ impl<C> Leader<C> {
 
     fn answer_query(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         query: Query,
         token: Option<TokenId>,
         queue_time: QueueTime,
@@ -196,7 +196,7 @@ impl<C> Leader<C> {
         node.reply(caller, Ok(reply));
     }
 
-    fn activity(&self, node: &Node<C>, queue_time: QueueTime) -> Activity {
+    fn activity(&self, node: &ReplicaState<C>, queue_time: QueueTime) -> Activity {
         let mut delays = node.monitor.delays_by_resource(&self.waiters.queue, queue_time);
         for (resource, stopped) in self.stopped_consumers.iter() {
             delays.entry(resource.clone()).or_default().stopped_consumers.push(stopped.clone());
@@ -211,7 +211,7 @@ impl<C> Leader<C> {
     }
 
     /// Returns the recent delays and failures of a resource, and the reports of its proxies.
-    fn troubles(&self, node: &Node<C>, name: &ResourceName, queue_time: QueueTime) -> Troubles {
+    fn troubles(&self, node: &ReplicaState<C>, name: &ResourceName, queue_time: QueueTime) -> Troubles {
         let reports = self.proxy_reports(node, queue_time.monotonic, |served| {
             served == name || served.is_template_for(name)
         });

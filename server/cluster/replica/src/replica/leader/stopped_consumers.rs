@@ -152,7 +152,7 @@ impl Stop {
     /// Updates the report, and returns the request's wait without probes. `None` if no budget stops it.
     fn refresh(&mut self, limiter: &Limiter, stamp: Stamp, resource: &ResourceName) -> Option<Nanos> {
         let consumer = &self.request.consumer;
-        let Some(result) = limiter.refusal(stamp, &self.request) else {
+        let Some(result) = limiter.denial_or_error(stamp, &self.request) else {
             // The request would be granted, but perhaps only as a probe.
             let wait =
                 limiter.reserve_wait_without_probes(stamp, resource, consumer, self.awaited_probe()?)?;

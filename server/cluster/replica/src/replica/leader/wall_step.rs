@@ -8,7 +8,7 @@ use tollgate_limiter::{Command, LogVersion, Nanos};
 use tollgate_runtime::clock::ClockReading;
 
 use super::Leader;
-use crate::{entry::Entry, replica::node::Node};
+use crate::{entry::Entry, replica::node::ReplicaState};
 
 /// How long the clocks must have been behind. This outlasts any reading from before they jumped forwards.
 const CONFIRMED_AFTER: Nanos = Nanos::from_secs(5);
@@ -23,7 +23,7 @@ pub enum WallStep {
 }
 
 impl<C> Leader<C> {
-    pub(super) fn step_wall_back_if_due(&mut self, node: &Node<C>, now: ClockReading) {
+    pub(super) fn step_wall_back_if_due(&mut self, node: &ReplicaState<C>, now: ClockReading) {
         let may_step = self.is_established
             && !node.disk_is_low
             && node.machine.log_version() >= LogVersion::WALL_TIME_STEPS_BACK;

@@ -13,7 +13,7 @@ use tollgate_history::audit::Actor;
 use tollgate_limiter::{Command, CommandResult, Nanos, ResourceName, WallTime, seeded_bug};
 use tollgate_runtime::clock::ClockReading;
 
-use super::Node;
+use super::ReplicaState;
 use crate::{
     cluster_time::AppliedStamp,
     entry::{Change, Entry},
@@ -56,7 +56,7 @@ pub struct AppliedCommands {
     members_before: Arc<Members>,
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// Applies a committed entry on a node that does not lead.
     pub fn apply(&mut self, committed: &RaftEntry, now: ClockReading) -> Result<(), Fatal> {
         match EntryKind::of(committed)? {

@@ -10,7 +10,7 @@
 use raft::eraftpb::{Entry, EntryType};
 use tollgate_limiter::LogVersion;
 
-use super::Node;
+use super::ReplicaState;
 use crate::{
     call::{Call, ReplicaError},
     entry::{check_log_version, decode_log_version},
@@ -33,7 +33,7 @@ pub fn check_stored_log_version(machine: &Machine, log: &Log, supported: LogVers
         .map_err(|reason| Fatal::UnknownEntry { index: last.index, reason })
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// Returns the highest log version that a member has announced.
     pub fn announced_log_version(&self, id: NodeId) -> Option<LogVersion> {
         if id == self.config.id {

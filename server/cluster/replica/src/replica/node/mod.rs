@@ -70,7 +70,7 @@ const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
 /// The state that a replica has whether or not it leads.
-pub struct Node<C> {
+pub struct ReplicaState<C> {
     pub config: ReplicaConfig,
     pub raw: RawNode<Log>,
     pub machine: Machine,
@@ -103,9 +103,13 @@ pub struct Node<C> {
     results: Vec<CommandResult>,
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// Creates a node from the state that was recovered from disk.
-    pub fn new(config: ReplicaConfig, recovered: Recovered, logger: &slog::Logger) -> Result<Node<C>, Fatal> {
+    pub fn new(
+        config: ReplicaConfig,
+        recovered: Recovered,
+        logger: &slog::Logger,
+    ) -> Result<ReplicaState<C>, Fatal> {
         let machine = match recovered.log_start.snapshot() {
             None => Machine::default(),
             Some(index) => read_snapshot(index, &recovered.snapshot)?,
@@ -116,7 +120,7 @@ impl<C> Node<C> {
         let raw = RawNode::new(&raft_config(&config, machine.index()), log, logger)?;
         let mut digests = Digests::default();
         digests.restart(machine.index(), machine.digest())?;
-        let mut node = Node {
+        let mut node = ReplicaState {
             clock: ClusterClock::new(config.id),
             effects: vec![Effect::Members(machine.members().clone())],
             config,

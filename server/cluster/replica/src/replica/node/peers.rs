@@ -4,7 +4,7 @@ use raft::{SnapshotStatus, eraftpb::Message};
 use tollgate_limiter::LogVersion;
 use tollgate_runtime::clock::ClockReading;
 
-use super::Node;
+use super::ReplicaState;
 use crate::{fatal::Fatal, handle::PeerEvent, members::NodeId, replica::ELECTION_TICKS};
 
 /// The information that this node has gathered from a peer's messages.
@@ -38,7 +38,7 @@ impl PeerState {
     }
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     pub fn handle_peer_event(&mut self, event: PeerEvent, now: ClockReading) -> Result<(), Fatal> {
         match event {
             PeerEvent::Message(message) => {

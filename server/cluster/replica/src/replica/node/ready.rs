@@ -16,7 +16,7 @@ use raft::{
 use tollgate_limiter::seeded_bug;
 use tollgate_runtime::clock::ClockReading;
 
-use super::Node;
+use super::ReplicaState;
 use crate::{fatal::Fatal, replica::Effect, storage::WriteBatch};
 
 /// Writes that are not durable yet, and the messages that wait for them.
@@ -57,7 +57,7 @@ impl Writes {
     }
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// Processes Raft's next `Ready`. Committed entries are only queued here, and are applied after the
     /// messages and writes have been started.
     ///

@@ -10,7 +10,7 @@ use raft::{
 };
 use tollgate_runtime::clock::ClockReading;
 
-use super::{Node, view::Role};
+use super::{ReplicaState, view::Role};
 use crate::{
     cluster_time::AppliedStamp,
     fatal::Fatal,
@@ -79,7 +79,7 @@ impl Snapshots {
     }
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     pub(super) fn record_snapshot_sent(&mut self, to: NodeId) {
         self.snapshots.sending.insert(to, self.ticks);
     }

@@ -8,7 +8,7 @@
 
 use raft::INVALID_ID;
 
-use super::Node;
+use super::ReplicaState;
 use crate::{
     call::{MemberChange, MemberRefusal, ReplicaError, Reply},
     members::NodeId,
@@ -45,7 +45,7 @@ pub enum TransferReason<C> {
     ShutDown,
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// Begins a transfer. If another is in progress, rejects the caller instead, if there is one.
     pub fn begin_transfer(&mut self, reason: TransferReason<C>, to: Option<NodeId>) {
         if self.transfer.is_none() {

@@ -3,7 +3,7 @@
 
 use raft::eraftpb::{EntryType, Message, MessageType};
 
-use super::Node;
+use super::ReplicaState;
 use crate::fatal::Fatal;
 
 /// The largest term or log index accepted from a peer. Real values never come close, and the limit prevents
@@ -12,7 +12,7 @@ const NUMBER_MAX: u64 = 1 << 60;
 
 type DropReason = &'static str;
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// Validates a message from the network. If it carries a snapshot, also takes the snapshot's data out of
     /// the message.
     pub(super) fn validate_message(&mut self, message: &mut Message) -> Result<(), DropReason> {

@@ -3,7 +3,7 @@
 use tollgate_limiter::Nanos;
 use tollgate_runtime::clock::ClockReading;
 
-use super::Node;
+use super::ReplicaState;
 use crate::{
     call::{ClusterView, MemberView},
     members::NodeId,
@@ -26,7 +26,7 @@ impl Role {
     }
 }
 
-impl<C> Node<C> {
+impl<C> ReplicaState<C> {
     /// The cluster as this node sees it.
     pub fn view(&self, role: Role) -> ClusterView {
         let members = self.machine.members().by_id.keys();

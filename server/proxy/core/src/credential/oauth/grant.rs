@@ -23,7 +23,7 @@ use super::{
     table::Trigger,
     token::{AccessToken, RefreshError},
 };
-use crate::parts::refusal::Refusal;
+use crate::parts::proxy_error::ProxyError;
 
 /// The shortest pause after a failed refresh, and between refreshes of a token that keeps expiring at once.
 pub const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(super) enum RefreshOutcome {
 }
 
 /// The proxy's permission to act for one user or client, and its current access token.
-pub struct Grant {
+pub struct OAuthGrant {
     /// The authorization server's token endpoint.
     pub(super) endpoint: Endpoint,
     pub(super) owner: Owner,
@@ -74,9 +74,9 @@ struct State {
     failures_in_a_row: u32,
 }
 
-impl Grant {
-    pub(super) fn new(endpoint: Endpoint, owner: Owner, context: Arc<RefreshContext>) -> Grant {
-        Grant { endpoint, owner, context, state: Mutex::default(), changed: Notify::new() }
+impl OAuthGrant {
+    pub(super) fn new(endpoint: Endpoint, owner: Owner, context: Arc<RefreshContext>) -> OAuthGrant {
+        OAuthGrant { endpoint, owner, context, state: Mutex::default(), changed: Notify::new() }
     }
 
     pub fn identity(&self) -> Arc<str> {
@@ -85,7 +85,7 @@ impl Grant {
 
     /// The access token, if there is a valid one other than the token that was `rejected` for this call.
     /// Starts a refresh if one is due.
-    pub fn access_token(self: &Arc<Grant>, rejected: Option<&str>) -> Option<Arc<str>> {
+    pub fn access_token(self: &Arc<OAuthGrant>, rejected: Option<&str>) -> Option<Arc<str>> {
         let mut state = self.state.lock();
         self.refresh_if_due(&mut state, Trigger::Request);
         let token = state.token.as_ref().filter(|token| token.is_valid())?;
@@ -102,7 +102,11 @@ impl Grant {
 
     /// Waits for [`access_token`](Grant::access_token). Fails at `deadline`, when the authorization server
     /// rejects the grant, or when the store suspends the refresh.
-    pub async fn ready(self: &Arc<Grant>, rejected: Option<&str>, deadline: Instant) -> Result<(), Refusal> {
+    pub async fn ready(
+        self: &Arc<OAuthGrant>,
+        rejected: Option<&str>,
+        deadline: Instant,
+    ) -> Result<(), ProxyError> {
         loop {
             let changed = self.changed.notified();
             if self.access_token(rejected).is_some() {
@@ -179,7 +183,7 @@ impl Grant {
     }
 
     /// Reads the secrets again, and starts a refresh if one is due or a secret has changed.
-    pub fn maintain(self: &Arc<Grant>, trigger: Trigger) {
+    pub fn maintain(self: &Arc<OAuthGrant>, trigger: Trigger) {
         // A running refresh must end with the secrets that it began with.
         if !self.state.lock().is_refreshing && self.endpoint.reload() {
             let mut state = self.state.lock();
@@ -191,11 +195,11 @@ impl Grant {
     }
 
     /// The last refresh's error, if the access token has expired or was rejected.
-    pub fn problem(&self) -> Option<Refusal> {
+    pub fn problem(&self) -> Option<ProxyError> {
         let state = self.state.lock();
         let needs_new_token =
             state.is_current_token_rejected() || !state.token.as_ref().is_some_and(AccessToken::is_valid);
-        if needs_new_token { state.failure.clone().map(Refusal::from) } else { None }
+        if needs_new_token { state.failure.clone().map(ProxyError::from) } else { None }
     }
 
     fn needs_refresh(&self, state: &State) -> bool {
@@ -203,7 +207,7 @@ impl Grant {
             || state.token.as_ref().is_none_or(|token| self.endpoint.is_due(token))
     }
 
-    fn refresh_if_due(self: &Arc<Grant>, state: &mut State, trigger: Trigger) {
+    fn refresh_if_due(self: &Arc<OAuthGrant>, state: &mut State, trigger: Trigger) {
         let may_start =
             !state.is_refreshing && state.next_refresh.is_none_or(|time| time <= BootInstant::now());
         let is_still_suspended = state.was_suspended && self.context.suspension_reason(trigger).is_some();
@@ -215,7 +219,7 @@ impl Grant {
     }
 
     /// Runs one refresh, sets the earliest time for the next refresh, and wakes the waiting calls.
-    async fn refresh(self: Arc<Grant>, trigger: Trigger) {
+    async fn refresh(self: Arc<OAuthGrant>, trigger: Trigger) {
         let result = match self.endpoint.first_refresh_token() {
             Some(first_refresh_token) => self.rotate_or_fall_back(&first_refresh_token, trigger).await,
             // Without a refresh token, there is nothing to rotate in the vault.

@@ -45,7 +45,7 @@ use tollgate_client::Client;
 pub use self::{
     assertion::read_key,
     error::VaultError,
-    grant::Grant,
+    grant::OAuthGrant,
     grant_file::GrantFile,
     record::{GrantId, Owner, Record},
     table::{GrantTable, LockedRow, RowLock, Trigger},
@@ -61,7 +61,7 @@ use crate::{
 /// share it.
 pub struct Grants {
     context: Arc<RefreshContext>,
-    in_use: Mutex<HashMap<GrantKey, Weak<Grant>>>,
+    in_use: Mutex<HashMap<GrantKey, Weak<OAuthGrant>>>,
 }
 
 /// The state that the refreshes of all grants share.
@@ -114,7 +114,7 @@ impl Grants {
         config: &OAuthConfig,
         upstream: &UpstreamConfig,
         trust: TlsConfigBuilder<'_>,
-    ) -> Result<Arc<Grant>, String> {
+    ) -> Result<Arc<OAuthGrant>, String> {
         let endpoint = Endpoint::new(config, upstream, trust)?;
         let mut in_use = self.in_use.lock();
         let key = GrantKey {
@@ -133,7 +133,7 @@ impl Grants {
             tenant: config.tenant.clone(),
             removed_at: config.removed_at,
         };
-        let grant = Arc::new(Grant::new(endpoint, owner, self.context.clone()));
+        let grant = Arc::new(OAuthGrant::new(endpoint, owner, self.context.clone()));
         in_use.insert(key, Arc::downgrade(&grant));
         Ok(grant)
     }

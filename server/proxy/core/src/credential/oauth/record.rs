@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tollgate_runtime::clock;
 
 use super::token::{AccessToken, IssuedTokens, RefreshError};
-use crate::parts::{hex, refusal::Refusal};
+use crate::parts::{hex, proxy_error::ProxyError};
 
 /// The version of a record's JSON layout.
 pub const FORMAT: u32 = 1;
@@ -133,7 +133,7 @@ impl Record {
     }
 
     /// Why the grant's calls fail, or will fail once its access token has expired.
-    pub fn problem(&self) -> Option<Refusal> {
+    pub fn problem(&self) -> Option<ProxyError> {
         let has_token = self.access.as_ref().is_some_and(AccessToken::is_valid);
         let failure = self.failure.as_ref()?;
         // A temporary failure does not matter as long as the access token works.

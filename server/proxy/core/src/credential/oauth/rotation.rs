@@ -17,7 +17,7 @@ use super::{
     claims::{self, Claim},
     endpoint::TIMEOUT,
     error::VaultError,
-    grant::{Grant, PAUSE_MIN, RefreshOutcome},
+    grant::{OAuthGrant, PAUSE_MIN, RefreshOutcome},
     record::{GrantId, Record},
     table::Trigger,
     token::{AccessToken, IssuedTokens, RefreshError},
@@ -42,7 +42,7 @@ enum LockedRefresh {
     InUseBy(String),
 }
 
-impl Grant {
+impl OAuthGrant {
     /// Returns an access token to replace the token that expired or that the vendor has `rejected`. Uses a
     /// token that another proxy has stored if possible, and otherwise asks the vendor.
     ///

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tollgate_runtime::clock;
 
-use crate::parts::{reason::Reason, refusal::Refusal};
+use crate::parts::{proxy_error::ProxyError, reason::Reason};
 
 /// A token is refreshed when a quarter of its lifetime is left, or this many seconds if that is less.
 const REFRESH_SECONDS_MAX: u64 = 300;
@@ -94,13 +94,13 @@ impl From<RefreshError> for IssuedTokens {
     }
 }
 
-impl From<RefreshError> for Refusal {
-    fn from(error: RefreshError) -> Refusal {
-        let refusal = if error.is_lasting {
-            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, Reason::NoAccessToken, error.message)
+impl From<RefreshError> for ProxyError {
+    fn from(error: RefreshError) -> ProxyError {
+        let proxy_error = if error.is_lasting {
+            ProxyError::new(StatusCode::SERVICE_UNAVAILABLE, Reason::NoAccessToken, error.message)
         } else {
-            Refusal::unavailable(Reason::NoAccessToken, error.message)
+            ProxyError::unavailable(Reason::NoAccessToken, error.message)
         };
-        Refusal { cause: Reason::from_code(&error.cause).unwrap_or(refusal.reason), ..refusal }
+        ProxyError { cause: Reason::from_code(&error.cause).unwrap_or(proxy_error.reason), ..proxy_error }
     }
 }

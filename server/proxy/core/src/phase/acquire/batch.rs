@@ -13,7 +13,7 @@ use super::{Acquired, Ticket, acquire_from_cluster};
 use crate::{
     call::{Call, batch::Group},
     connection::ConnectionDemand,
-    parts::refusal::Refusal,
+    parts::proxy_error::ProxyError,
     state::definition::Definition,
 };
 
@@ -23,7 +23,7 @@ use crate::{
 pub(super) async fn wait(
     call: &mut Call,
     connection_demand: Option<ConnectionDemand>,
-) -> Result<Acquired, Refusal> {
+) -> Result<Acquired, ProxyError> {
     // Each group overwrites the call's labels and amounts, so restore them afterwards.
     let labels = call.params.labels.clone();
     let amounts = call.params.amounts.clone();
@@ -46,7 +46,7 @@ async fn acquire_all(
     call: &mut Call,
     earlier: &mut Vec<Ticket>,
     connection_demand: Option<ConnectionDemand>,
-) -> Result<Acquired, Refusal> {
+) -> Result<Acquired, ProxyError> {
     let batch = call.params.batch.clone();
     let Some((last, others)) = batch.as_ref().and_then(|batch| batch.groups.split_last()) else {
         return acquire_from_cluster(call, connection_demand).await;
@@ -78,7 +78,7 @@ async fn acquire(
     call: &mut Call,
     group: &Group,
     connection_demand: Option<ConnectionDemand>,
-) -> Result<Acquired, Refusal> {
+) -> Result<Acquired, ProxyError> {
     let params = &mut call.params;
     // A group that is larger than a limit takes all of that limit, and its release debits the rest.
     let cost = group.cost.min(params.definition.max_cost(&group.operation));

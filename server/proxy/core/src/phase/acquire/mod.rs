@@ -28,7 +28,7 @@ pub use self::{
 use crate::{
     call::Call,
     connection::ConnectionDemand,
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
     state::waiting::DECISION_TIME,
 };
 
@@ -65,7 +65,7 @@ enum Round {
 
 /// Waits for a permit or a cached result. `demand` keeps a vendor connection ready in case the permit is
 /// granted immediately.
-pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<Acquired, Refusal> {
+pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<Acquired, ProxyError> {
     // A GraphQL query reserves the cost of earlier queries with the same shape.
     if let Some(shape) = call.params.query {
         Box::pin(query_cost::reserve(call, shape)).await?;
@@ -80,8 +80,8 @@ pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<A
     };
     call.summary.waited += began.elapsed();
     if acquired.is_ok() {
-        // Calls get through again, so clear the last refusal from the health check.
-        call.upstream.waiters.forget_refusal();
+        // Calls get through again, so clear the last denial from the health check.
+        call.upstream.waiters.forget_denial();
     }
     acquired
 }
@@ -90,7 +90,7 @@ pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<A
 async fn acquire_from_cluster(
     call: &mut Call,
     mut demand: Option<ConnectionDemand>,
-) -> Result<Acquired, Refusal> {
+) -> Result<Acquired, ProxyError> {
     loop {
         // Refuse the call if its caller would probably time out before the response. That timeout is only
         // inferred, so the proxy may first wait to see whether the caller stays connected.
@@ -116,15 +116,15 @@ async fn acquire_from_cluster(
             Ok(Round::AskAgain) => {}
             // The resource's definition may have changed since the call arrived. If so, retry with the new
             // definition.
-            Err(refusal) if refusal.reason == Reason::InvalidRequest => {
+            Err(error) if error.reason == Reason::InvalidRequest => {
                 let have_params_changed = Box::pin(call.refresh_params()).await?;
                 if !have_params_changed {
                     // A fixed cost is the fault of the route or the limit, and not of this call.
-                    let is_too_costly = refusal.is_too_costly && call.params.is_cost_from_request();
-                    return Err(Refusal { is_too_costly, ..refusal });
+                    let is_too_costly = error.is_too_costly && call.params.is_cost_from_request();
+                    return Err(ProxyError { is_too_costly, ..error });
                 }
             }
-            Err(refusal) => return Err(refusal),
+            Err(error) => return Err(error),
         }
     }
 }
@@ -136,7 +136,7 @@ async fn request_or_queue(
     call: &mut Call,
     first_requested_at: Option<Instant>,
     demand: Option<ConnectionDemand>,
-) -> Result<Round, Refusal> {
+) -> Result<Round, ProxyError> {
     if call.wait.job_id.is_some() && !call.is_retry() {
         return Box::pin(request_for_job(call)).await;
     }
@@ -156,7 +156,7 @@ async fn request_or_queue(
         // Refuse a deferred (stored) call whose earlier attempts still hold concurrency slots, so that it is
         // tried later. In the queue, it would block the calls behind it.
         if !call.wait.has_caller() {
-            return Err(Refusal { concerns_only_this_call: true, ..Error::Denied(denial).into() });
+            return Err(ProxyError { concerns_only_this_call: true, ..Error::Denied(denial).into() });
         }
     }
     queue_or_refuse(call, denial, first_requested_at).await
@@ -164,14 +164,14 @@ async fn request_or_queue(
 
 /// Requests the permit of a job. The cluster decides whether a wait is worthwhile, and when the job comes
 /// back.
-async fn request_for_job(call: &mut Call) -> Result<Round, Refusal> {
+async fn request_for_job(call: &mut Call) -> Result<Round, ProxyError> {
     let build_request = || {
         let job_id = call.wait.job_id.as_deref().unwrap_or_default();
         request(call).job_id(job_id).wait_up_to(call.wait.remaining()).deadline(DECISION_TIME)
     };
     let decision = call.wait.unless_shutdown(send_queued_request(call, build_request)).await?;
     let decision = decision.map_err(|error| match error {
-        Error::Denied(_) => Refusal { cause: Reason::JobInLine, ..error.into() },
+        Error::Denied(_) => ProxyError { cause: Reason::JobInLine, ..error.into() },
         error => error.into(),
     })?;
     Ok(Round::Acquired(into_acquired(call, decision)))
@@ -184,7 +184,7 @@ async fn queue_or_refuse(
     call: &mut Call,
     mut denial: Box<Denial>,
     first_requested_at: Option<Instant>,
-) -> Result<Round, Refusal> {
+) -> Result<Round, ProxyError> {
     // Use less memory during the wait.
     call.compact();
 
@@ -314,7 +314,7 @@ fn into_acquired(call: &mut Call, decision: Coalesced) -> Acquired {
 
 /// Waits briefly for the response to an identical call in another proxy. If that call is still in flight
 /// afterwards, this call stops waiting for it and will request its own permit.
-async fn wait_for_other_proxy(call: &mut Call) -> Result<Round, Refusal> {
+async fn wait_for_other_proxy(call: &mut Call) -> Result<Round, ProxyError> {
     let waiting =
         request(call).wait_up_to(OTHER_PROXY_WAIT.min(call.wait.remaining() / 2)).deadline(DECISION_TIME);
     match call.wait.in_queue(send_request(call, waiting)).await? {

@@ -2,13 +2,13 @@
 
 use tokio::time::Instant;
 
-use crate::{call::Call, parts::refusal::Refusal, state::cost::QueryShape};
+use crate::{call::Call, parts::proxy_error::ProxyError, state::cost::QueryShape};
 
 /// Makes a GraphQL call reserve the cost of earlier queries with the same `shape` (fields and page sizes).
 ///
 /// Only one query of unknown cost, the *probe*, runs at a time. If the cost is unknown, the call waits until
 /// another call has learned it or this call becomes the probe, but for at most half of its remaining time.
-pub async fn reserve(call: &mut Call, shape: QueryShape) -> Result<(), Refusal> {
+pub async fn reserve(call: &mut Call, shape: QueryShape) -> Result<(), ProxyError> {
     let queries = call.instance.queries.clone();
     let began = Instant::now();
     if call.probe.is_none() && queries.cost(shape).is_none() {

@@ -21,7 +21,7 @@ use tollgate_vendors::route::Match;
 use crate::{
     call::{AdmittedRequest, BackgroundWait, BasePath, Head, Upload, Wait},
     config::Selection,
-    parts::{body::Body, leaks, refusal::Refusal},
+    parts::{body::Body, leaks, proxy_error::ProxyError},
     state::{
         access::{Action, Bearer},
         definition::{Definition, LiveDefinition},
@@ -38,7 +38,7 @@ pub async fn admit(
     request: Request<Body>,
     arrived: Instant,
     background: Option<BackgroundWait>,
-) -> Result<AdmittedRequest, Refusal> {
+) -> Result<AdmittedRequest, ProxyError> {
     let (mut parts, body) = request.into_parts();
     let upstream = &instances.upstream;
     // The base path is the part of the URL's path before the vendor's own path. It may name a tenant.
@@ -74,7 +74,7 @@ async fn admit_by_model(
     base: &BasePath,
     secret: Option<String>,
     mut wait: Wait,
-) -> Result<AdmittedRequest, Refusal> {
+) -> Result<AdmittedRequest, ProxyError> {
     let upstream = &instances.upstream;
     // Only authenticate the caller, because the model is not known yet.
     let bearer = authorise(upstream, Action::Enter, secret.clone(), &wait).await?;
@@ -108,7 +108,7 @@ async fn authorise(
     action: Action<'_>,
     secret: Option<String>,
     wait: &Wait,
-) -> Result<Option<Bearer>, Refusal> {
+) -> Result<Option<Bearer>, ProxyError> {
     // A stored call was authorised when it was accepted. Without a token, it has nothing that can have been
     // revoked since.
     if secret.is_none() && !wait.has_caller() {
@@ -116,7 +116,7 @@ async fn authorise(
     }
     let authorised =
         wait.unless_shutdown(upstream.context.access.authorise(action, secret, wait.deadline())).await?;
-    if let Err(Refusal { expired_consumer: Some(consumer), .. }) = &authorised
+    if let Err(ProxyError { expired_consumer: Some(consumer), .. }) = &authorised
         && let Action::Call(resource) = action
         && wait.has_caller()
     {
@@ -132,7 +132,7 @@ async fn load_definition(
     upstream: &Upstream,
     resource: &str,
     wait: &Wait,
-) -> Result<Arc<Definition>, Refusal> {
+) -> Result<Arc<Definition>, ProxyError> {
     let read_in_time =
         wait.until(wait.cluster_deadline(), live.get(&upstream.context.client, resource)).await?;
     read_in_time.unwrap_or_else(|| Err(live.unavailable()))
@@ -147,7 +147,7 @@ async fn read_body(
     body: Body,
     route: &Match,
     wait: &Wait,
-) -> Result<Upload, Refusal> {
+) -> Result<Upload, ProxyError> {
     let secret = head.bearer.as_ref().map(|bearer| bearer.secret.as_str());
     let mut upload = wait
         .unless_shutdown(Upload::read(&upstream.context, body, &mut parts.headers, secret, route))

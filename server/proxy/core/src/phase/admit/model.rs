@@ -7,7 +7,7 @@ use tollgate_vendors::usage::{FormModel, NO_FAMILY, PromptReader, UsageForm, fam
 
 use crate::{
     call::{Head, Upload},
-    parts::{gzip::Coding, headers::media_type, refusal::Refusal},
+    parts::{gzip::Coding, headers::media_type, proxy_error::ProxyError},
     state::{definition::Definition, upstream::Upstream},
 };
 
@@ -25,7 +25,7 @@ pub async fn family(
     head: &Head,
     headers: &HeaderMap,
     upload: &Upload,
-) -> Result<String, Refusal> {
+) -> Result<String, ProxyError> {
     let Some(request_format) = request_format else { return Ok(NO_FAMILY.to_owned()) };
     // Prefer a model in the path, because the vendor then ignores any model in the body.
     let model = match request_format.request.model_in(head.target.path()) {
@@ -40,7 +40,7 @@ async fn model_in_body(
     request_format: Arc<UsageForm>,
     headers: &HeaderMap,
     upload: &Upload,
-) -> Result<Option<String>, Refusal> {
+) -> Result<Option<String>, ProxyError> {
     let Some(coding) = Coding::of(headers) else { return Ok(None) };
     if media_type(headers).eq_ignore_ascii_case("multipart/form-data") {
         let mut reader = FormModel::new(&request_format.request);
@@ -54,7 +54,7 @@ async fn model_in_body(
 
 /// Passes the decoded body to `consume`. Decoding stops at corrupt data, which is for the vendor to reject,
 /// and once a compressed body has expanded beyond `DECODED_BYTES_MAX`.
-async fn decode(upload: &Upload, coding: Coding, mut consume: impl FnMut(&[u8])) -> Result<(), Refusal> {
+async fn decode(upload: &Upload, coding: Coding, mut consume: impl FnMut(&[u8])) -> Result<(), ProxyError> {
     let mut decoder = coding.decoder();
     let mut decoded_bytes = 0;
     let mut is_stopped = false;

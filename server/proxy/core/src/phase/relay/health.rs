@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use tollgate_vendors::verdict::Cause;
 
 use crate::{
-    parts::{reason::Reason, refusal::Refusal},
+    parts::{proxy_error::ProxyError, reason::Reason},
     state::{
-        health::{Failure, HANGS_AFTER, Source},
+        health::{FailureClass, HANGS_AFTER, Source},
         upstream::Upstream,
     },
 };
@@ -50,12 +50,12 @@ impl StreamHealth {
 
     /// Records that the body has failed before its end.
     pub fn broke_off(&self) {
-        let refusal = Refusal::unavailable(
+        let error = ProxyError::unavailable(
             Reason::VendorFailed,
             "the vendor's responses break off after their headers",
         );
-        self.upstream.last_failure.record(self.upstream.resource(), &refusal);
-        self.upstream.counts.count_failure(Source::Vendor, Failure::BrokeOff);
+        self.upstream.last_failure.record(self.upstream.resource(), &error);
+        self.upstream.counts.count_failure(Source::Vendor, FailureClass::BrokeOff);
     }
 
     /// Records that the caller has disconnected. That counts as a vendor failure after a long silence, and
@@ -66,6 +66,6 @@ impl StreamHealth {
             return self.completed();
         }
         self.upstream.last_failure.caller_gave_up(self.upstream.resource(), silence);
-        self.upstream.counts.count_failure(Source::Vendor, Failure::HungUp);
+        self.upstream.counts.count_failure(Source::Vendor, FailureClass::HungUp);
     }
 }

@@ -17,8 +17,8 @@ use super::read;
 use crate::{
     call::{Call, body_aborted},
     connection::{Connection, ConnectionDemand, announced_timeout, certificate_error, is_forbidden},
-    credential::{AttachedCredential, CredentialError, Grant, credential_rules},
-    parts::{body::Buffered, reason::Reason, refusal::Refusal},
+    credential::{AttachedCredential, CredentialError, OAuthGrant, credential_rules},
+    parts::{body::Buffered, proxy_error::ProxyError, reason::Reason},
     phase::acquire::{InFlight, Ticket},
     state::instance::Instance,
 };
@@ -32,10 +32,10 @@ const CONNECT_TIME_MIN: Duration = Duration::from_secs(2);
 /// Records durably whether the vendor may have got a call, so that a crash cannot repeat it.
 pub trait Journal: Send {
     /// Runs when the call has its permit and a connection. If it fails, the call is not sent.
-    fn before_send(&mut self) -> BoxFuture<'_, Result<(), Refusal>>;
+    fn before_send(&mut self) -> BoxFuture<'_, Result<(), ProxyError>>;
 
     /// Runs when the vendor has certainly not performed the attempt, before the call waits for the next one.
-    fn not_performed(&mut self) -> BoxFuture<'_, Result<(), Refusal>>;
+    fn not_performed(&mut self) -> BoxFuture<'_, Result<(), ProxyError>>;
 
     /// Whether a `Retry-After` should now delay only this call. Other calls then continue, which shows
     /// whether the vendor refuses them too.
@@ -47,18 +47,18 @@ pub enum SendOutcome {
     /// The vendor has responded, with any status.
     Answered(Response<Buffered>),
     /// No usable response has arrived. Holds the report for the cluster, and the error for the caller.
-    Failed(Observation, Refusal),
+    Failed(Observation, ProxyError),
     /// The proxy does not trust the vendor's TLS certificate. The call is not retried, because that would
     /// only delay the error.
-    Untrusted(Refusal),
+    Untrusted(ProxyError),
     /// The proxy chose not to send the request, for example because the caller's token was revoked or the
     /// vendor's IP address is not allowed.
-    NotSent(Refusal),
+    NotSent(ProxyError),
     /// Nothing was sent, and the call needs a new permit. Either the permit expired while connecting, or the
     /// vendor had closed the connection.
     NeedsNewPermit,
     /// Nothing was sent, because this OAuth grant has no valid access token.
-    NoAccessToken(Arc<Grant>),
+    NoAccessToken(Arc<OAuthGrant>),
 }
 
 /// Opens a connection to the vendor before the call requests a permit, so that the permit cannot expire
@@ -67,7 +67,7 @@ pub enum SendOutcome {
 /// If connecting fails, the call still requests a permit. It needs one to report the failure to the cluster's
 /// circuit breaker. Does nothing for a call that may be served from the cache. While the returned
 /// `ConnectionDemand` lives, the pool expects the call.
-pub async fn warm_up(call: &Call) -> Result<Option<ConnectionDemand>, Refusal> {
+pub async fn warm_up(call: &Call) -> Result<Option<ConnectionDemand>, ProxyError> {
     let may_be_cached = call.sharing.coalesce_key.is_some();
     if may_be_cached {
         return Ok(None);
@@ -87,7 +87,7 @@ pub async fn warm_up(call: &Call) -> Result<Option<ConnectionDemand>, Refusal> {
 /// Resolves if connecting to the vendor still fails after `patience`. Run it beside a caller's wait for a
 /// permit at an origin that has never accepted a connection, so that a wrong address does not hide behind a
 /// full limit or an open circuit.
-pub async fn unreachable(instance: Arc<Instance>, patience: Duration) -> Refusal {
+pub async fn unreachable(instance: Arc<Instance>, patience: Duration) -> ProxyError {
     sleep(patience).await;
     if !instance.pool.has_connected() {
         match instance.pool.take().await {
@@ -105,15 +105,15 @@ pub async fn send(
     journal: Option<&mut (dyn Journal + '_)>,
 ) -> SendOutcome {
     let instance = call.instance.clone();
-    if let Err(refusal) = check_before_send(call).await {
-        return SendOutcome::NotSent(refusal);
+    if let Err(proxy_error) = check_before_send(call).await {
+        return SendOutcome::NotSent(proxy_error);
     }
 
     let mut target = call.head.target.clone();
     let mut headers = call.headers.clone();
     let attached = match attach_credential(call, &ticket.key, &mut target, &mut headers) {
         Ok(attached) => attached,
-        Err(CredentialError::Misconfigured(refusal)) => return SendOutcome::NotSent(refusal),
+        Err(CredentialError::Misconfigured(proxy_error)) => return SendOutcome::NotSent(proxy_error),
         Err(CredentialError::AccessToken(grant)) => return SendOutcome::NoAccessToken(grant),
     };
     call.used_token = attached.used;
@@ -171,14 +171,14 @@ async fn wait_for_head(
         answered = &mut in_flight.response => answered,
         () = in_flight.ticket.lost() => {
             in_flight.end();
-            let refusal = Refusal::new(StatusCode::BAD_GATEWAY, Reason::LeaseLost, "the call was stopped: its slot is lost");
-            return Err(SendOutcome::Failed(Observation::Failed, refusal));
+            let error = ProxyError::new(StatusCode::BAD_GATEWAY, Reason::LeaseLost, "the call was stopped: its slot is lost");
+            return Err(SendOutcome::Failed(Observation::Failed, error));
         }
         () = sleep(timeout) => {
             in_flight.time_out();
             let message = format!("{} did not respond within {timeout:?}", instance.origin);
-            let refusal = Refusal::new(StatusCode::GATEWAY_TIMEOUT, Reason::VendorTimeout, message);
-            return Err(SendOutcome::Failed(Observation::Unanswered, refusal));
+            let error = ProxyError::new(StatusCode::GATEWAY_TIMEOUT, Reason::VendorTimeout, message);
+            return Err(SendOutcome::Failed(Observation::Unanswered, error));
         }
     };
     in_flight.end();
@@ -249,12 +249,12 @@ fn broken_connection(call: &Call, cause: &str) -> SendOutcome {
     let message = format!("the connection to {origin} broke, and the call may have taken effect: {cause}");
     SendOutcome::Failed(
         Observation::Unanswered,
-        Refusal::new(StatusCode::BAD_GATEWAY, Reason::VendorFailed, message),
+        ProxyError::new(StatusCode::BAD_GATEWAY, Reason::VendorFailed, message),
     )
 }
 
 /// Checks that the call's token, tenant and upload are still valid after its wait.
-async fn check_before_send(call: &Call) -> Result<(), Refusal> {
+async fn check_before_send(call: &Call) -> Result<(), ProxyError> {
     call.check_token().await?;
     call.instance.check_tenant()?;
     call.upload.failure().map_or(Ok(()), Err)
@@ -272,33 +272,33 @@ async fn connect_and_journal(
     let idle = match call.wait.until(end, instance.pool.take()).await.map_err(SendOutcome::NotSent)? {
         Some(Ok(idle)) => idle,
         Some(Err(error)) if is_forbidden(&*error) => {
-            return Err(SendOutcome::NotSent(Refusal::misconfigured(root_cause(&*error))));
+            return Err(SendOutcome::NotSent(ProxyError::misconfigured(root_cause(&*error))));
         }
         Some(Err(error)) if certificate_error(&error).is_some() => {
             return Err(SendOutcome::Untrusted(cannot_connect(&instance, &error)));
         }
         Some(Err(error)) => {
-            let refusal = cannot_connect(&instance, &error);
-            return Err(SendOutcome::Failed(Observation::Unreached, refusal));
+            let proxy_error = cannot_connect(&instance, &error);
+            return Err(SendOutcome::Failed(Observation::Unreached, proxy_error));
         }
         // The vendor is not at fault, so this must not count towards its circuit.
         None if instance.pool.lacks_descriptors() => {
             let message =
                 "the proxy has too many open files; send fewer calls at a time, or raise its `ulimit -n`";
-            return Err(SendOutcome::NotSent(Refusal::unavailable(Reason::Overloaded, message)));
+            return Err(SendOutcome::NotSent(ProxyError::unavailable(Reason::Overloaded, message)));
         }
         None => {
-            let refusal = cannot_connect(&instance, &"timed out at this call's deadline".into());
-            return Err(SendOutcome::Failed(Observation::Unreached, refusal));
+            let proxy_error = cannot_connect(&instance, &"timed out at this call's deadline".into());
+            return Err(SendOutcome::Failed(Observation::Unreached, proxy_error));
         }
     };
 
     // If the call cannot be sent after all, give the unused connection back to the pool.
     if let Some(journal) = journal
-        && let Err(refusal) = journal.before_send().await
+        && let Err(proxy_error) = journal.before_send().await
     {
         instance.pool.offer(idle);
-        return Err(SendOutcome::NotSent(refusal));
+        return Err(SendOutcome::NotSent(proxy_error));
     }
     if !ticket.is_usable() {
         instance.pool.offer(idle);
@@ -307,12 +307,12 @@ async fn connect_and_journal(
     Ok(idle.connection)
 }
 
-fn cannot_connect(instance: &Instance, error: &BoxError) -> Refusal {
+fn cannot_connect(instance: &Instance, error: &BoxError) -> ProxyError {
     let cause = root_cause(&**error);
     let hint = match certificate_error(error) {
         Some(CertificateError::UnknownIssuer) => "; name its CA in the upstream's `authorities`",
         _ => "",
     };
     let message = format!("cannot connect to {}: {cause}{hint}", instance.origin);
-    Refusal::new(StatusCode::BAD_GATEWAY, Reason::VendorUnreachable, message)
+    ProxyError::new(StatusCode::BAD_GATEWAY, Reason::VendorUnreachable, message)
 }

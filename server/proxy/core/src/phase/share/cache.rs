@@ -37,7 +37,7 @@ use crate::{
         sharing::{Entry, KeyForm, KeyScope},
     },
     credential::instance_of,
-    parts::{body::Buffered, refusal::Refusal},
+    parts::{body::Buffered, proxy_error::ProxyError},
     phase::{
         relay::{self, HasLinks},
         send::{Exchange, ResultToShare},
@@ -61,7 +61,7 @@ const UNSHARED_FOR: Duration = Duration::from_secs(5);
 const BLOCKED_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Invalidates the call's cached response in all proxies.
-pub async fn invalidate(call: &Call) -> Result<(), Refusal> {
+pub async fn invalidate(call: &Call) -> Result<(), ProxyError> {
     let prefix = key::in_cluster(call, &key::response_hash(call));
     call.wait
         .unless_shutdown(cluster_client(call).invalidate_results(&call.instance.name, &prefix))
@@ -74,7 +74,7 @@ pub async fn invalidate(call: &Call) -> Result<(), Refusal> {
 ///
 /// Returns the cache key's *generation*: its oldest valid version as text, which changes each time that key
 /// is invalidated.
-pub async fn prepare_entry(call: &mut Call) -> Result<String, Refusal> {
+pub async fn prepare_entry(call: &mut Call) -> Result<String, ProxyError> {
     let hash = key::response_hash(call);
     let request =
         CheckCacheRequest { resource: call.instance.name.to_string(), key: key::in_cluster(call, &hash) };
@@ -107,7 +107,7 @@ fn blocked_for(validity: Option<CheckCacheResponse>) -> Option<Duration> {
 }
 
 /// Looks for a valid response on this proxy's disk.
-pub async fn read_from_disk(call: &mut Call) -> Result<LookupResult, Refusal> {
+pub async fn read_from_disk(call: &mut Call) -> Result<LookupResult, ProxyError> {
     let Some(disk) = call.upstream.context.disk.get() else { return Ok(LookupResult::Nothing) };
     let Some(lookup) = disk_lookup(call) else { return Ok(LookupResult::Nothing) };
     let Some(hit) = call.wait.until(Instant::now() + disk_timeout(call), disk.read(lookup)).await?.flatten()

@@ -20,7 +20,7 @@ use crate::{
         Call,
         sharing::{KeyForm, KeyScope},
     },
-    parts::{body::Buffered, headers::lists, refusal::Refusal},
+    parts::{body::Buffered, headers::lists, proxy_error::ProxyError},
     phase::send::Exchange,
     state::{
         cache::{FlightEnd, FlightRole, Hash, SharedResponse, StoredResponse},
@@ -39,7 +39,7 @@ enum LookupResult {
 
 /// Looks for a response to a read-only call in the cache, then from an identical call in flight. Returns
 /// `None` if the call must go to the vendor.
-pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal> {
+pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, ProxyError> {
     // Calls can be compared only if their bodies are in memory.
     let is_comparable = call.upload.data().is_some()
         && call.head.method != Method::HEAD
@@ -87,7 +87,7 @@ fn wants_fresh(call: &Call) -> bool {
 
 /// Does one lookup under the call's current cache key. First invalidates that key if the caller wants a fresh
 /// response.
-async fn find_under_key(call: &mut Call) -> Result<LookupResult, Refusal> {
+async fn find_under_key(call: &mut Call) -> Result<LookupResult, ProxyError> {
     let wants_fresh = wants_fresh(call);
     // This changes with each invalidation, so that the call does not join a call that began before one. Empty
     // without a cache.
@@ -119,7 +119,7 @@ async fn find_under_key(call: &mut Call) -> Result<LookupResult, Refusal> {
 }
 
 /// Looks on disk under the keys that earlier versions wrote.
-async fn find_under_former_keys(call: &mut Call) -> Result<LookupResult, Refusal> {
+async fn find_under_former_keys(call: &mut Call) -> Result<LookupResult, ProxyError> {
     let current = (call.sharing.entry.take(), call.sharing.coalesce_key.take());
     let current_hash = key::response_hash(call);
     let mut found = LookupResult::Nothing;
@@ -144,7 +144,7 @@ async fn find_under_former_keys(call: &mut Call) -> Result<LookupResult, Refusal
 
 /// Waits for the response to an identical call in flight. If there is no such call, registers this call as
 /// the *leader*, which goes to the vendor while later identical calls wait for it.
-async fn lead_or_follow_identical_call(call: &mut Call, key: Hash) -> Result<LookupResult, Refusal> {
+async fn lead_or_follow_identical_call(call: &mut Call, key: Hash) -> Result<LookupResult, ProxyError> {
     let overdue_at = call.wait.response_deadline();
     loop {
         let follower = match call.instance.flights.join(key, call.wait.deadline(), overdue_at) {

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     call::Call,
-    parts::{body::Buffered, refusal::Refusal},
+    parts::{body::Buffered, proxy_error::ProxyError},
     phase::relay,
     state::{
         cache::{FlightRole, StoredResponse, id_form::IdForm},
@@ -45,7 +45,7 @@ const ROUNDING: Duration = Duration::from_secs(1);
 const NO_OTHER_WRITE: u64 = 0;
 
 /// Returns the response to the last write, if this write repeats it.
-pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal> {
+pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, ProxyError> {
     let Some(skip_for) = call.params.route.skip_repeats else { return Ok(None) };
     if skip_for.is_zero() || !is_skippable(call) {
         return Ok(None);
@@ -81,7 +81,7 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
 
 /// Waits for an equal write in flight, whose response is then in the cache. If there is none, makes this call
 /// the leader, for which later equal writes wait.
-async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
+async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), ProxyError> {
     let until = Instant::now() + EQUAL_WRITE_WAIT_MAX.min(call.wait.remaining() / 2);
     match call.instance.equal_writes.join(key::response_hash(call), until, until) {
         FlightRole::Leader(leader) => call.sharing.leader = Some(leader),
@@ -93,7 +93,7 @@ async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
 
 /// The cache version of the last write that used a different id format than this call. `None` if nothing may
 /// be skipped now, for example because such a write is still in flight.
-async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, Refusal> {
+async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, ProxyError> {
     let Some(name) = call.params.record_names.first() else { return Ok(Some(NO_OTHER_WRITE)) };
     let client = cache::cluster_client(call);
     // Each write also invalidates a key that stands for its id format. Ask when the keys of the other formats

@@ -13,7 +13,7 @@ use tollgate_runtime::clock;
 
 use crate::{
     call::{public_url, requested_url},
-    parts::{body::Buffered, headers::text, reason::Reason, refusal::Refusal},
+    parts::{body::Buffered, headers::text, proxy_error::ProxyError, reason::Reason},
     state::upstream::Upstream,
     tenant::WEBHOOK_SECRET,
 };
@@ -26,14 +26,14 @@ pub fn expected_secret(
     upstream: &Upstream,
     method: &Method,
     tenant: Option<&str>,
-) -> Result<Arc<str>, Refusal> {
+) -> Result<Arc<str>, ProxyError> {
     if *method == Method::POST
         && let Some(secret) = webhook_secret(upstream, tenant)
     {
         return Ok(secret);
     }
     let message = "webhooks are POSTs, and need the upstream's `webhook_secret_file`";
-    Err(Refusal::new(StatusCode::UNAUTHORIZED, Reason::Unauthenticated, message))
+    Err(ProxyError::new(StatusCode::UNAUTHORIZED, Reason::Unauthenticated, message))
 }
 
 /// Fails unless the webhook has a valid HubSpot signature.
@@ -42,9 +42,9 @@ pub fn check_signature(
     head: &Parts,
     body: &Buffered,
     secret: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ProxyError> {
     let too_large =
-        || Refusal::invalid("a webhook without `?secret=` must have up to 1 MiB, and arrive within 10 s");
+        || ProxyError::invalid("a webhook without `?secret=` must have up to 1 MiB, and arrive within 10 s");
     let urls = signed_urls(upstream, head);
     let whole = body.whole().ok_or_else(too_large)?;
     if !urls.iter().any(|url| has_valid_signature(url, head, whole, secret)) {
@@ -52,7 +52,7 @@ pub fn check_signature(
             "the webhook has neither the right `?secret=` nor a valid X-HubSpot-Signature-v3 for {}",
             Vec::from_iter(urls).join(" or ")
         );
-        return Err(Refusal::new(StatusCode::UNAUTHORIZED, Reason::Unauthenticated, message));
+        return Err(ProxyError::new(StatusCode::UNAUTHORIZED, Reason::Unauthenticated, message));
     }
     Ok(())
 }

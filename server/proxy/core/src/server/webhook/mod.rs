@@ -25,7 +25,7 @@ use crate::{
     config::{Selection, check_tenant},
     parts::{
         body::{Body, Buffered, FRAME_BYTES},
-        refusal::Refusal,
+        proxy_error::ProxyError,
     },
     state::{cache::prefix, instances::Instances, upstream::Upstream},
 };
@@ -52,7 +52,7 @@ const ACKNOWLEDGEMENT: &str = r#"<soapenv:Envelope xmlns:soapenv="http://schemas
 pub async fn accept_webhook(
     instances: &Instances,
     request: Request<Body>,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, ProxyError> {
     let upstream = &instances.upstream;
     let (head, body) = request.into_parts();
     let tenant = tenant_in_path(upstream, head.uri.path())?;
@@ -80,7 +80,7 @@ pub async fn accept_webhook(
         }
     };
     if changes.is_empty() {
-        return Err(Refusal::invalid("the webhook names no record in HubSpot's or Salesforce's form"));
+        return Err(ProxyError::invalid("the webhook names no record in HubSpot's or Salesforce's form"));
     }
     let invalidations =
         changes.iter().map(|(account, ids)| invalidate(instances, tenant.or(account.as_deref()), ids));
@@ -90,7 +90,7 @@ pub async fn accept_webhook(
 }
 
 /// The tenant that a webhook's path names, such as `4711` in `/_webhooks/hubspot/4711`.
-fn tenant_in_path<'p>(upstream: &Upstream, path: &'p str) -> Result<Option<&'p str>, Refusal> {
+fn tenant_in_path<'p>(upstream: &Upstream, path: &'p str) -> Result<Option<&'p str>, ProxyError> {
     let after_upstream = &path[WEBHOOKS.len() + upstream.prefix.len()..];
     match after_upstream.split('/').nth(1) {
         Some(name) if upstream.selector.by_tenant && !name.is_empty() => Ok(Some(check_tenant(name)?)),
@@ -112,7 +112,7 @@ fn acknowledgement(is_xml: bool, dropped: u64) -> Response<Body> {
 
 /// Invalidates a tenant's responses about the records `ids`. Returns the number of shared results that the
 /// cluster has dropped.
-async fn invalidate(instances: &Instances, tenant: Option<&str>, ids: &[String]) -> Result<u64, Refusal> {
+async fn invalidate(instances: &Instances, tenant: Option<&str>, ids: &[String]) -> Result<u64, ProxyError> {
     let upstream = &instances.upstream;
     let selector = instances.upstream.selector;
     // `check_tenant` rejects the empty name, so a missing tenant is an error.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{
     call::body_aborted,
-    parts::{body::Buffered, refusal::Refusal},
+    parts::{body::Buffered, proxy_error::ProxyError},
     state::cache::prefix,
 };
 
@@ -49,7 +49,7 @@ pub fn ids_in_json(body: &[u8], account_selects_tenant: bool) -> IdsByAccount {
 
 /// Collects the record ids, which appear as `<sf:Id>…</sf:Id>`. An `<Id>` without a namespace prefix
 /// identifies the notification, and is skipped.
-pub async fn ids_in_xml(mut body: Buffered) -> Result<Vec<String>, Refusal> {
+pub async fn ids_in_xml(mut body: Buffered) -> Result<Vec<String>, ProxyError> {
     let mut ids = BTreeSet::new();
     let mut window = Vec::new();
     while let Some(frame) = body.frame().await {

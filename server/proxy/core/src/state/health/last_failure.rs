@@ -1,7 +1,8 @@
 //! Tracks the latest failure that points to a problem with the vendor, the cluster or the configuration,
 //! rather than with one call.
 //!
-//! The failure is kept as a `Refusal`, the proxy's own error type, even if it came from a vendor's response.
+//! The failure is kept as a `ProxyError`, the proxy's own error type, even if it came from a vendor's
+//! response.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use tollgate_runtime::clock::BootInstant;
 use tollgate_vendors::verdict::Cause;
 use tracing::warn;
 
-use super::Failure;
-use crate::parts::{reason::Reason, refusal::Refusal};
+use super::FailureClass;
+use crate::parts::{proxy_error::ProxyError, reason::Reason};
 
 /// How long a failure makes the upstream unhealthy. Without further calls, the proxy cannot know whether the
 /// problem persists.
@@ -31,7 +32,7 @@ pub struct LastFailure(Mutex<State>);
 struct State {
     /// The last failure that made the upstream unhealthy. It stays after a success, so that a quick relapse
     /// is not logged again.
-    last: Option<(BootInstant, Refusal)>,
+    last: Option<(BootInstant, ProxyError)>,
     /// Consecutive failures since the last successful call.
     in_a_row: u32,
 }
@@ -39,8 +40,8 @@ struct State {
 impl LastFailure {
     /// Records a failed call. After enough consecutive failures, logs the error and makes `current` return
     /// it.
-    pub fn record(&self, resource: &str, refusal: &Refusal) {
-        let Some(threshold) = failures_until_unhealthy(refusal.reason) else { return };
+    pub fn record(&self, resource: &str, error: &ProxyError) {
+        let Some(threshold) = failures_until_unhealthy(error.reason) else { return };
         let mut state = self.0.lock();
         state.in_a_row = state.in_a_row.saturating_add(1);
         if state.in_a_row < threshold {
@@ -49,20 +50,20 @@ impl LastFailure {
             state.last = None;
             return;
         }
-        let previous = state.last.replace((BootInstant::now(), refusal.clone()));
+        let previous = state.last.replace((BootInstant::now(), error.clone()));
         drop(state);
         let is_repeat = previous.is_some_and(|(failed_at, previous)| {
-            previous.reason == refusal.reason && failed_at.elapsed() <= QUIET_FOR
+            previous.reason == error.reason && failed_at.elapsed() <= QUIET_FOR
         });
         if !is_repeat {
-            warn!(resource, problem = refusal.message, "calls do not get through");
+            warn!(resource, problem = error.message, "calls do not get through");
         }
     }
 
     /// Records the vendor's response. A rejected credential or a vendor error counts as a failure. Any other
     /// response clears the current failure.
     pub fn vendor_answered(&self, resource: &str, status: StatusCode, cause: Cause) {
-        let (reason, hint) = match Failure::Status(status, cause).problem() {
+        let (reason, hint) = match FailureClass::Status(status, cause).problem() {
             Some(reason @ Reason::CredentialRejected) => {
                 (reason, "; check the credential, its permissions and the account's credit")
             }
@@ -75,7 +76,7 @@ impl LastFailure {
         let error = if status.is_success() { "an error in a " } else { "" };
         self.record(
             resource,
-            &Refusal::unavailable(reason, format!("the vendor responds with {error}{status}{hint}")),
+            &ProxyError::unavailable(reason, format!("the vendor responds with {error}{status}{hint}")),
         );
     }
 
@@ -87,7 +88,7 @@ impl LastFailure {
                 "the vendor does not respond before its callers give up, the last after {} s",
                 elapsed.as_secs()
             );
-            self.record(resource, &Refusal::unavailable(Reason::VendorHangs, message));
+            self.record(resource, &ProxyError::unavailable(Reason::VendorHangs, message));
         }
     }
 
@@ -101,11 +102,11 @@ impl LastFailure {
     }
 
     /// The failure that makes the upstream unhealthy now, if there is one.
-    pub fn current(&self) -> Option<Refusal> {
+    pub fn current(&self) -> Option<ProxyError> {
         let state = self.0.lock();
-        let (failed_at, refusal) = state.last.as_ref()?;
+        let (failed_at, error) = state.last.as_ref()?;
         let has_recovered = state.in_a_row == 0;
-        (!has_recovered && failed_at.elapsed() < COUNTS_FOR).then(|| refusal.clone())
+        (!has_recovered && failed_at.elapsed() < COUNTS_FOR).then(|| error.clone())
     }
 }
 
@@ -135,7 +136,7 @@ mod tests {
     fn a_cluster_or_vendor_failure_is_cleared_only_when_that_same_service_responds_again() {
         let failure = LastFailure::default();
         let is_failing_after = |reason| {
-            failure.record("a", &Refusal::unavailable(reason, ""));
+            failure.record("a", &ProxyError::unavailable(reason, ""));
             failure.current().is_some()
         };
         // Limits are no sign of ill health, but one failure of the cluster is.

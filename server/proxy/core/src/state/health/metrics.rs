@@ -18,7 +18,7 @@ use prometheus_client::{
     registry::{Metric, Registry},
 };
 
-use super::{Failure, Source, recent_calls::RecentCalls};
+use super::{FailureClass, Source, recent_calls::RecentCalls};
 use crate::state::waiting::Backlog;
 
 /// The label `status` of the counter of calls.
@@ -202,7 +202,7 @@ impl Metrics {
 }
 
 impl Counts {
-    pub fn count(&self, source: Source, status: StatusCode, failure: Option<Failure>) {
+    pub fn count(&self, source: Source, status: StatusCode, failure: Option<FailureClass>) {
         self.add(source, StatusClass::of(status), failure);
     }
 
@@ -212,10 +212,10 @@ impl Counts {
 
     /// Counts a call whose caller gave up before it had a response.
     pub fn count_hang_up(&self) {
-        self.add(Source::Proxy, StatusClass::HungUp, Some(Failure::HungUp));
+        self.add(Source::Proxy, StatusClass::HungUp, Some(FailureClass::HungUp));
     }
 
-    fn add(&self, source: Source, class: StatusClass, failure: Option<Failure>) {
+    fn add(&self, source: Source, class: StatusClass, failure: Option<FailureClass>) {
         let counter = self.series[source as usize][class as usize].get_or_init(|| {
             let resource = [("resource", self.name.to_string())];
             self.calls
@@ -234,7 +234,7 @@ impl Counts {
     }
 
     /// Adds a failure to the metrics, for a call that is already included in the count of calls.
-    pub fn count_failure(&self, source: Source, failure: Failure) {
+    pub fn count_failure(&self, source: Source, failure: FailureClass) {
         let resource = self.name.to_string();
         let source = source.name().to_owned();
         self.failures

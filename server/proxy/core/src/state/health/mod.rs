@@ -10,7 +10,7 @@ pub use self::{
     last_failure::{HANGS_AFTER, LastFailure},
     lost_calls::LostCallCounts,
     metrics::{Counts, Metrics, register},
-    recent_calls::Failure,
+    recent_calls::FailureClass,
     tenant_failure::{RefusedTenants, TenantFailure},
 };
 

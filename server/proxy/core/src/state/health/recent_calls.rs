@@ -14,7 +14,7 @@ use tollgate_runtime::clock::BootInstant;
 use tollgate_vendors::verdict::Cause;
 
 use super::Source;
-use crate::parts::{reason::Reason, refusal::Refusal};
+use crate::parts::{proxy_error::ProxyError, reason::Reason};
 
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -29,11 +29,11 @@ const CAUSES_MAX: usize = 32;
 
 /// How a call has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Failure {
+pub enum FailureClass {
     /// The caller got this status from the vendor. `Cause` says what the proxy blames, such as a limit or the
     /// credential.
     Status(StatusCode, Cause),
-    /// The proxy responded with a [`Refusal`]. `reason` is the code that the caller saw, such as
+    /// The proxy responded with a [`ProxyError`]. `reason` is the code that the caller saw, such as
     /// `RateLimited`. `cause` is the code for operators, which can be more exact, such as `BudgetReached`.
     Refused { status: StatusCode, reason: Reason, cause: Reason },
     /// The caller disconnected before it had a response, or while the vendor's body was stalled.
@@ -48,7 +48,7 @@ pub struct RecentCalls {
     /// were served from the cache or by an identical call.
     calls: AtomicU64,
     cached: AtomicU64,
-    failures: Mutex<BTreeMap<Failure, u64>>,
+    failures: Mutex<BTreeMap<FailureClass, u64>>,
     /// The counts of recent reporting periods, oldest first. A period is the time between two status reports
     /// to the cluster.
     periods: Mutex<VecDeque<Period>>,
@@ -59,24 +59,26 @@ pub struct RecentCalls {
 struct Period {
     end: BootInstant,
     calls: u64,
-    failures: BTreeMap<Failure, u64>,
+    failures: BTreeMap<FailureClass, u64>,
 }
 
-impl Failure {
+impl FailureClass {
     /// `None` if the response is a success.
-    pub fn of_response(source: Source, status: StatusCode, cause: Cause) -> Option<Failure> {
+    pub fn of_response(source: Source, status: StatusCode, cause: Cause) -> Option<FailureClass> {
         // A vendor can also report an error with a status below 400.
         let has_vendor_error = source == Source::Vendor && cause != Cause::None;
         let has_failed = status.as_u16() >= 400 || has_vendor_error;
-        has_failed.then_some(Failure::Status(status, cause))
+        has_failed.then_some(FailureClass::Status(status, cause))
     }
 
     /// The failure's label in metrics and reports: its status code, `hung_up` or `broke_off`.
     pub fn label(self) -> String {
         match self {
-            Failure::Status(status, _) | Failure::Refused { status, .. } => status.as_str().to_owned(),
-            Failure::HungUp => "hung_up".to_owned(),
-            Failure::BrokeOff => "broke_off".to_owned(),
+            FailureClass::Status(status, _) | FailureClass::Refused { status, .. } => {
+                status.as_str().to_owned()
+            }
+            FailureClass::HungUp => "hung_up".to_owned(),
+            FailureClass::BrokeOff => "broke_off".to_owned(),
         }
     }
 
@@ -84,17 +86,17 @@ impl Failure {
     /// `None` if the failure is specific to the call, such as a 404.
     pub fn problem(self) -> Option<Reason> {
         match self {
-            Failure::HungUp => Some(Reason::CallersGiveUp),
-            Failure::BrokeOff => Some(Reason::VendorFailed),
-            Failure::Refused { reason: Reason::Unauthenticated | Reason::NotPermitted, .. } => {
+            FailureClass::HungUp => Some(Reason::CallersGiveUp),
+            FailureClass::BrokeOff => Some(Reason::VendorFailed),
+            FailureClass::Refused { reason: Reason::Unauthenticated | Reason::NotPermitted, .. } => {
                 Some(Reason::TokenRejected)
             }
             // Some causes, such as one consumer's exhausted budget, have no impact on the upstream's health.
-            Failure::Refused { reason, cause, .. } => cause.impact().map(|_| reason),
-            Failure::Status(_, Cause::Limit) => Some(Reason::RateLimited),
-            Failure::Status(_, Cause::Credential) => Some(Reason::CredentialRejected),
-            Failure::Status(_, Cause::Vendor) => Some(Reason::VendorErrors),
-            Failure::Status(_, Cause::None | Cause::Call) => None,
+            FailureClass::Refused { reason, cause, .. } => cause.impact().map(|_| reason),
+            FailureClass::Status(_, Cause::Limit) => Some(Reason::RateLimited),
+            FailureClass::Status(_, Cause::Credential) => Some(Reason::CredentialRejected),
+            FailureClass::Status(_, Cause::Vendor) => Some(Reason::VendorErrors),
+            FailureClass::Status(_, Cause::None | Cause::Call) => None,
         }
     }
 }
@@ -106,7 +108,7 @@ impl RecentCalls {
     }
 
     /// Records a failure, for a call that is already included in the count of calls.
-    pub fn count_failure(&self, failure: Failure) {
+    pub fn count_failure(&self, failure: FailureClass) {
         *self.failures.lock().entry(failure).or_default() += 1;
     }
 
@@ -134,13 +136,14 @@ impl RecentCalls {
     pub fn failures(&self) -> BTreeMap<String, u64> {
         let (_calls, mut failures) = self.totals();
         // The screens show these jobs as waiting.
-        failures.retain(|failure, _| !matches!(failure, Failure::Refused { cause: Reason::JobInLine, .. }));
+        failures
+            .retain(|failure, _| !matches!(failure, FailureClass::Refused { cause: Reason::JobInLine, .. }));
         by_label(failures.into_iter()).into_iter().take(CAUSES_MAX).collect()
     }
 
     /// If enough recent calls have failed to make the upstream unhealthy, returns an error that names the
     /// most frequent cause.
-    pub fn problem(&self) -> Option<Refusal> {
+    pub fn problem(&self) -> Option<ProxyError> {
         let (calls, mut failures) = self.totals();
         failures.retain(|failure, _| failure.problem().is_some());
         let failed: u64 = failures.values().sum();
@@ -150,15 +153,15 @@ impl RecentCalls {
         }
 
         let reason = most_frequent.problem()?;
-        let cause = if let Failure::Refused { cause, .. } = most_frequent { *cause } else { reason };
-        let is_proxy_error = matches!(most_frequent, Failure::Refused { .. });
+        let cause = if let FailureClass::Refused { cause, .. } = most_frequent { *cause } else { reason };
+        let is_proxy_error = matches!(most_frequent, FailureClass::Refused { .. });
         let statuses = by_cause(&by_label(failures.into_iter()));
         let mut message =
             format!("{failed} of {} calls in the last minute failed: {statuses}", calls.max(failed));
         if is_proxy_error {
             message = format!("{message}. {}", cause.explanation().trim_end_matches('.'));
         }
-        Some(Refusal { cause, ..Refusal::unavailable(reason, message) })
+        Some(ProxyError { cause, ..ProxyError::unavailable(reason, message) })
     }
 
     /// Whether calls have failed and no vendor call has succeeded since. Unlike `problem`, this does not
@@ -168,7 +171,7 @@ impl RecentCalls {
     }
 
     /// Sums the calls and the failures of all recent periods.
-    fn totals(&self) -> (u64, BTreeMap<Failure, u64>) {
+    fn totals(&self) -> (u64, BTreeMap<FailureClass, u64>) {
         let mut calls = 0;
         let mut failures = BTreeMap::new();
         for period in self.periods.lock().iter() {
@@ -181,7 +184,7 @@ impl RecentCalls {
     }
 }
 
-fn by_label(failures: impl Iterator<Item = (Failure, u64)>) -> BTreeMap<String, u64> {
+fn by_label(failures: impl Iterator<Item = (FailureClass, u64)>) -> BTreeMap<String, u64> {
     let mut by_label = BTreeMap::new();
     for (failure, count) in failures {
         *by_label.entry(failure.label()).or_default() += count;
@@ -205,7 +208,7 @@ mod tests {
             let recent = RecentCalls::default();
             for _ in 0..FAILING_MIN {
                 recent.count(UNCACHED);
-                recent.count_failure(Failure::Refused {
+                recent.count_failure(FailureClass::Refused {
                     status: StatusCode::TOO_MANY_REQUESTS,
                     reason,
                     cause,
@@ -236,7 +239,7 @@ mod tests {
                 503 => Cause::Vendor,
                 _ => Cause::Call,
             };
-            let failure = Failure::Status(status.try_into().unwrap(), cause);
+            let failure = FailureClass::Status(status.try_into().unwrap(), cause);
             for _ in 0..calls {
                 recent.count(UNCACHED);
                 if status >= 400 {

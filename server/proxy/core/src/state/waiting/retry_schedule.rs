@@ -7,7 +7,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::parts::refusal::Refusal;
+use crate::parts::proxy_error::ProxyError;
 
 /// The most that the proxy adds to a `Retry-After` in order to spread out retries.
 ///
@@ -55,12 +55,12 @@ impl RetrySchedule {
 
     /// Gives each 503 error a slightly different `Retry-After`. A 429 error is left unchanged, because its
     /// `Retry-After` was staggered when the error was created.
-    pub fn stagger_retry_after(&self, mut refusal: Refusal) -> Refusal {
-        if refusal.status == StatusCode::SERVICE_UNAVAILABLE {
-            refusal.retry_after =
-                refusal.retry_after.map(|wait| self.assign(Some(refusal.reason.code()), wait, SPACING_MIN));
+    pub fn stagger_retry_after(&self, mut error: ProxyError) -> ProxyError {
+        if error.status == StatusCode::SERVICE_UNAVAILABLE {
+            error.retry_after =
+                error.retry_after.map(|wait| self.assign(Some(error.reason.code()), wait, SPACING_MIN));
         }
-        refusal
+        error
     }
 }
 

@@ -15,7 +15,7 @@ use crate::state::labels::Labels;
 
 /// How long the health check remembers that a call was rejected for lack of a permit. After this time the
 /// rejection is ignored, because an operator may have fixed its cause.
-const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(300);
+const DENIAL_COUNTS_FOR: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub struct Waiters(Mutex<State>);
@@ -28,12 +28,12 @@ struct State {
     /// The number of this proxy's calls in the cluster's queue, by key.
     queued_by_key: HashMap<QueueKey, u64>,
     /// A granted permit clears this.
-    last_refusal: Option<RefusedCall>,
+    last_denial: Option<DeniedCall>,
 }
 
 /// A call that was rejected because it could not get a permit in time.
 #[derive(Clone, Copy)]
-struct RefusedCall {
+struct DeniedCall {
     at: BootInstant,
     /// How long it would have had to wait.
     permit_in: Duration,
@@ -98,13 +98,13 @@ impl Waiters {
 
     /// Records for the health check that a call was rejected, and would have had to wait for `permit_in` to
     /// get a permit.
-    pub fn record_refusal(&self, permit_in: Duration) {
-        self.0.lock().last_refusal = Some(RefusedCall { at: BootInstant::now(), permit_in });
+    pub fn record_denial(&self, permit_in: Duration) {
+        self.0.lock().last_denial = Some(DeniedCall { at: BootInstant::now(), permit_in });
     }
 
-    /// Ends the effect of the last refusal on the health check.
-    pub fn forget_refusal(&self) {
-        self.0.lock().last_refusal = None;
+    /// Ends the effect of the last denial on the health check.
+    pub fn forget_denial(&self) {
+        self.0.lock().last_denial = None;
     }
 
     pub fn backlog(&self) -> Backlog {
@@ -113,9 +113,9 @@ impl Waiters {
             waiting: state.arrivals.len() as u64,
             longest_wait: state.arrivals.first().map(|(arrived, _)| arrived.elapsed()).unwrap_or_default(),
             blocked_for: state
-                .last_refusal
-                .filter(|refusal| refusal.at.elapsed() < REFUSAL_COUNTS_FOR)
-                .map(|refusal| refusal.permit_in.saturating_sub(refusal.at.elapsed()))
+                .last_denial
+                .filter(|denial| denial.at.elapsed() < DENIAL_COUNTS_FOR)
+                .map(|denial| denial.permit_in.saturating_sub(denial.at.elapsed()))
                 .unwrap_or_default(),
         }
     }

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::new_permit::NewPermit;
 use crate::{
-    apply::acquiring::{acquire::Plan, evaluate, request::Demand},
+    apply::acquiring::{acquire::DebitPlan, evaluate, request::Demand},
     model::{Grant, LimitKind, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
     state::{PermitSlot, ResourceState},
 };
@@ -13,7 +13,7 @@ use crate::{
 /// Builds the reply, after the limits have been debited. Moves the key out of `plan`.
 pub(super) fn build(
     state: &ResourceState,
-    plan: &mut Plan,
+    plan: &mut DebitPlan,
     permit: &NewPermit,
     log_version: LogVersion,
     now: Stamp,

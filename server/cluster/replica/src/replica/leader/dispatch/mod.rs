@@ -15,14 +15,14 @@ use self::operation_names::normalise_operation_names;
 use super::{Leader, reads::Read, waiting::queue_full};
 use crate::{
     call::{Call, FullQueue, OpenCall, ReplicaError, Reply, Worker},
-    replica::{access::Rejection, node::Node},
+    replica::{access::EarlyReply, node::ReplicaState},
 };
 
 impl<C> Leader<C> {
     /// Queues or rejects a new call. `actor` is its sender, for the audit log.
     pub fn handle_call(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         call: Call,
         actor: Option<Box<Actor>>,
         open: OpenCall<C>,
@@ -44,7 +44,13 @@ impl<C> Leader<C> {
 
     /// Authorises a call for the token `id`. Also rejects a request that may wait if its team already fills
     /// its share of the waiting queue.
-    fn authorise(&self, node: &Node<C>, id: TokenId, call: Call, now: WallTime) -> Result<Call, Rejection> {
+    fn authorise(
+        &self,
+        node: &ReplicaState<C>,
+        id: TokenId,
+        call: Call,
+        now: WallTime,
+    ) -> Result<Call, EarlyReply> {
         let call = node.access().authorise(id, call, now)?;
         if call.wait().is_some() {
             let limiter = node.machine.limiter();
@@ -60,7 +66,7 @@ impl<C> Leader<C> {
     /// Executes or queues an authorised call.
     fn dispatch_call(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         call: Call,
         token: Option<TokenId>,
         mut open: OpenCall<C>,
@@ -132,7 +138,7 @@ impl<C> Leader<C> {
     /// Queues a client's command for the next log entry, and records that its worker is alive.
     fn queue_client_command(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         mut command: Command,
         worker: Option<Worker>,
         mut open: OpenCall<C>,

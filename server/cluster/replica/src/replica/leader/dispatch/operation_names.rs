@@ -8,11 +8,11 @@ use tollgate_limiter::{Acquire, Command, Label, ResourceName, Spelling};
 use crate::{
     call::{Call, Query},
     observer::Observation,
-    replica::node::Node,
+    replica::node::ReplicaState,
 };
 
 /// Returns the call with its operation names normalised to their defined spelling.
-pub fn normalise_operation_names<C>(node: &mut Node<C>, mut call: Call) -> Call {
+pub fn normalise_operation_names<C>(node: &mut ReplicaState<C>, mut call: Call) -> Call {
     match &mut call {
         Call::Command { command: Command::Acquire(acquire), .. } => normalise_acquire(node, acquire),
         Call::Command { command: Command::Report(report), .. } => {
@@ -32,7 +32,7 @@ pub fn normalise_operation_names<C>(node: &mut Node<C>, mut call: Call) -> Call 
     call
 }
 
-fn normalise_acquire<C>(node: &mut Node<C>, acquire: &mut Arc<Acquire>) {
+fn normalise_acquire<C>(node: &mut ReplicaState<C>, acquire: &mut Arc<Acquire>) {
     if let Some(operation) = correct_or_report(node, &acquire.resource, &acquire.operation) {
         Arc::make_mut(acquire).operation = operation;
     }
@@ -48,7 +48,11 @@ fn normalise_acquire<C>(node: &mut Node<C>, acquire: &mut Arc<Acquire>) {
 /// Returns the spelling of `operation` in the resource's definition, such as `search` for `Search`. Returns
 /// `None` if the spelling already matches or the operation is unknown. Also reports an unknown operation to
 /// monitoring.
-fn correct_or_report<C>(node: &mut Node<C>, resource: &ResourceName, operation: &Label) -> Option<Label> {
+fn correct_or_report<C>(
+    node: &mut ReplicaState<C>,
+    resource: &ResourceName,
+    operation: &Label,
+) -> Option<Label> {
     match node.machine.limiter().spelling(resource, operation) {
         Spelling::Accepted => None,
         Spelling::Corrected(operation) => Some(operation),

@@ -17,7 +17,7 @@ use crate::{
     call::{MemberChange, MemberRefusal, Reply},
     entry::Change,
     members::{Member, NodeId},
-    replica::{leader::Leader, node::Node},
+    replica::{leader::Leader, node::ReplicaState},
 };
 
 /// A learner is promoted once it is at most this many entries behind the leader.
@@ -25,7 +25,7 @@ const PROMOTION_LAG_MAX: u64 = 100;
 
 impl<C> Leader<C> {
     /// Adds a node without an id as a learner. A node that asks again keeps the id that it was given.
-    pub fn admit(&mut self, node: &mut Node<C>, newcomer: Member, caller: C) {
+    pub fn admit(&mut self, node: &mut ReplicaState<C>, newcomer: Member, caller: C) {
         let members = node.machine.members();
         let earlier_id = members.admitted(&newcomer).map(|member| member.id);
         if let Some(view) = earlier_id.and_then(|id| node.member_view(id, self.role(node))) {
@@ -40,7 +40,7 @@ impl<C> Leader<C> {
     }
 
     /// Proposes the promotion of a learner that has caught up. Learners are promoted one at a time.
-    pub fn promote_learners(&mut self, node: &mut Node<C>) {
+    pub fn promote_learners(&mut self, node: &mut ReplicaState<C>) {
         if self.can_change_members(node)
             && let Some(change) = node.machine.learners().iter().find_map(|id| promotion(node, *id))
         {
@@ -51,7 +51,7 @@ impl<C> Leader<C> {
 
 /// Whether `member` uses an address of `newcomer`. A silent member at the same peer address does not count,
 /// because it is replaced.
-fn uses_address_of<C>(node: &Node<C>, member: &Member, newcomer: &Member) -> bool {
+fn uses_address_of<C>(node: &ReplicaState<C>, member: &Member, newcomer: &Member) -> bool {
     if member.peer_address.eq_ignore_ascii_case(&newcomer.peer_address) {
         !is_silent(node, member.id)
     } else {
@@ -60,7 +60,7 @@ fn uses_address_of<C>(node: &Node<C>, member: &Member, newcomer: &Member) -> boo
 }
 
 /// Returns the change that makes the learner `new` a voter, or `None` if the learner cannot be promoted yet.
-fn promotion<C>(node: &Node<C>, new: NodeId) -> Option<Change> {
+fn promotion<C>(node: &ReplicaState<C>, new: NodeId) -> Option<Change> {
     let members = node.machine.members();
     let learner = members.by_id.get(&new)?;
     if !has_caught_up(node, new) {
@@ -81,7 +81,7 @@ fn promotion<C>(node: &Node<C>, new: NodeId) -> Option<Change> {
 
 /// Whether a learner is close enough to the end of the log. It must also have acknowledged an entry to this
 /// leader, because with a short log even an unreachable learner is only a few entries behind.
-fn has_caught_up<C>(node: &Node<C>, id: NodeId) -> bool {
+fn has_caught_up<C>(node: &ReplicaState<C>, id: NodeId) -> bool {
     let last = node.last_index();
     let Some(progress) = node.raw.raft.prs().get(id) else { return false };
     let is_responding = progress.matched > 0 && !is_silent(node, id);
@@ -90,6 +90,6 @@ fn has_caught_up<C>(node: &Node<C>, id: NodeId) -> bool {
 }
 
 /// Whether `id` is another node from which no message has arrived within an election timeout.
-fn is_silent<C>(node: &Node<C>, id: NodeId) -> bool {
+fn is_silent<C>(node: &ReplicaState<C>, id: NodeId) -> bool {
     id != node.config.id && node.recent_peer(id).is_none()
 }

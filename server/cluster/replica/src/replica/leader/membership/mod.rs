@@ -29,7 +29,7 @@ use crate::{
     call::{MemberChange, MemberRefusal, ReplicaError, Reply},
     entry::{Change, Registration},
     members::{Incarnation, Member, NodeId},
-    replica::node::Node,
+    replica::node::ReplicaState,
 };
 
 /// A membership change that was proposed and has not completed.
@@ -63,7 +63,7 @@ impl<C> PendingChange<C> {
 }
 
 impl<C> Leader<C> {
-    pub(super) fn add_member(&mut self, node: &mut Node<C>, member: Member, caller: C) {
+    pub(super) fn add_member(&mut self, node: &mut ReplicaState<C>, member: Member, caller: C) {
         let members = node.machine.members();
         let conflicts = |other: &&Member| {
             other.id == member.id
@@ -83,7 +83,7 @@ impl<C> Leader<C> {
 
     /// Changes a member's addresses. This is proposed as a `Change::Add` of the existing member, which keeps
     /// its role.
-    pub(super) fn move_member(&mut self, node: &mut Node<C>, to: Member, caller: C) {
+    pub(super) fn move_member(&mut self, node: &mut ReplicaState<C>, to: Member, caller: C) {
         let members = &node.machine.members().by_id;
         let conflicts = |other: &&Member| {
             other.id != to.id
@@ -104,7 +104,7 @@ impl<C> Leader<C> {
     /// Records a member's incarnation, unless an incarnation is already recorded.
     pub(super) fn register_incarnation(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         id: NodeId,
         incarnation: Incarnation,
         caller: Option<C>,
@@ -125,7 +125,7 @@ impl<C> Leader<C> {
     }
 
     /// Whether this leader is established, and no membership change or leadership transfer is in progress.
-    pub(super) fn can_change_members(&self, node: &Node<C>) -> bool {
+    pub(super) fn can_change_members(&self, node: &ReplicaState<C>) -> bool {
         self.is_established
             && self.change.is_none()
             && self.removal.is_none()
@@ -134,7 +134,7 @@ impl<C> Leader<C> {
             && !node.raw.raft.has_pending_conf()
     }
 
-    fn propose_change(&mut self, node: &mut Node<C>, change: Change, caller: Option<C>) {
+    fn propose_change(&mut self, node: &mut ReplicaState<C>, change: Change, caller: Option<C>) {
         if !self.can_change_members(node) {
             return refuse_as_busy(node, caller);
         }
@@ -155,7 +155,7 @@ impl<C> Leader<C> {
     /// A change is complete only when one more entry has been committed after it, because a quorum has then
     /// stored a commit index that covers the change. Without that, a restarted node could fall back to the
     /// old configuration, and count a removed member towards a quorum.
-    pub(super) fn finish_change(&mut self, node: &mut Node<C>, index: u64) {
+    pub(super) fn finish_change(&mut self, node: &mut ReplicaState<C>, index: u64) {
         self.record_change_in_force(node, index);
         let Some(done) = self.change.take_if(|pending| pending.is_complete_at(index)) else { return };
         match done.change {
@@ -180,7 +180,7 @@ impl<C> Leader<C> {
 
     /// If the pending change has taken effect with the entry at `index`, records that, and proposes the empty
     /// entry that will complete the change.
-    fn record_change_in_force(&mut self, node: &mut Node<C>, index: u64) {
+    fn record_change_in_force(&mut self, node: &mut ReplicaState<C>, index: u64) {
         let Some(change) = &mut self.change else { return };
         if change.stage != Stage::Proposed || index < change.index || node.machine.is_joint() {
             return;
@@ -192,7 +192,7 @@ impl<C> Leader<C> {
     /// Proposes an empty log entry after a membership change has taken effect, unless another entry already
     /// follows. Writing that entry makes a quorum store on disk that the change is committed. Raft drops
     /// proposals during a leadership transfer, so this is tried again if the transfer fails.
-    pub(super) fn propose_after_change(&mut self, node: &mut Node<C>) {
+    pub(super) fn propose_after_change(&mut self, node: &mut ReplicaState<C>) {
         let change = self.change.as_ref();
         let last = node.last_index();
         let needs_later_entry =
@@ -204,7 +204,7 @@ impl<C> Leader<C> {
 
     /// Rejects the membership change that was proposed at `index`, if any. Called when Raft has replaced the
     /// entry with an empty entry, which it does while another change is pending.
-    pub(super) fn refuse_dropped_change(&mut self, node: &mut Node<C>, index: u64) {
+    pub(super) fn refuse_dropped_change(&mut self, node: &mut ReplicaState<C>, index: u64) {
         if let Some(dropped) = self.change.take_if(|pending| pending.index == index) {
             refuse_as_busy(node, dropped.caller);
         }
@@ -212,7 +212,7 @@ impl<C> Leader<C> {
 }
 
 /// Translates a membership change into Raft's configuration change.
-fn raft_change<C>(node: &Node<C>, change: &Change) -> ConfChangeV2 {
+fn raft_change<C>(node: &ReplicaState<C>, change: &Change) -> ConfChangeV2 {
     use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
     let is_voter = |id: &NodeId| node.machine.voters().contains(id);
     let (steps, changes_voters) = match change {
@@ -244,7 +244,7 @@ fn raft_change<C>(node: &Node<C>, change: &Change) -> ConfChangeV2 {
     raft_change
 }
 
-fn refuse_as_busy<C>(node: &mut Node<C>, caller: Option<C>) {
+fn refuse_as_busy<C>(node: &mut ReplicaState<C>, caller: Option<C>) {
     if let Some(caller) = caller {
         node.refuse_change(caller, MemberRefusal::ChangeInProgress);
     }

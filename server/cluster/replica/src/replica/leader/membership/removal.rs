@@ -11,7 +11,7 @@ use crate::{
     call::{MemberChange, MemberRefusal, Reply},
     entry::Change,
     members::NodeId,
-    replica::{ELECTION_TICKS, leader::Leader, node::Node},
+    replica::{ELECTION_TICKS, leader::Leader, node::ReplicaState},
 };
 
 /// Before a member is removed, the other voters must prove within this many ticks that they are alive, by
@@ -32,7 +32,7 @@ pub struct RequestedRemoval<C> {
 impl<C> Leader<C> {
     /// Begins the removal of a member, by proposing an empty log entry that tests which voters are alive.
     /// `decide_removal` then proposes the removal itself, or rejects it.
-    pub fn remove_member(&mut self, node: &mut Node<C>, id: NodeId, caller: C) {
+    pub fn remove_member(&mut self, node: &mut ReplicaState<C>, id: NodeId, caller: C) {
         let members = node.machine.members();
         if members.removed.contains(&id) && !seeded_bug!("removal-is-forgotten") {
             // The member is already removed, so this call is a retry after a lost reply.
@@ -52,7 +52,7 @@ impl<C> Leader<C> {
 
     /// Starts the requested removal once the remaining voters are known to form a quorum, or rejects it after
     /// a timeout.
-    pub fn decide_removal(&mut self, node: &mut Node<C>) {
+    pub fn decide_removal(&mut self, node: &mut ReplicaState<C>) {
         let Some(removal) = &self.removal else {
             return;
         };
@@ -76,7 +76,7 @@ impl<C> Leader<C> {
 
 /// Checks that the cluster keeps a quorum if member `id` is removed. Returns an empty list if a majority of
 /// the other voters has acknowledged the log entry at `index`. Otherwise returns the voters that have not.
-fn voters_missing_for_quorum_without<C>(node: &Node<C>, id: NodeId, index: u64) -> Vec<NodeId> {
+fn voters_missing_for_quorum_without<C>(node: &ReplicaState<C>, id: NodeId, index: u64) -> Vec<NodeId> {
     let voters = node.machine.voters();
     if !voters.contains(&id) || seeded_bug!("removal-costs-the-quorum") {
         return Vec::new();

@@ -16,7 +16,7 @@ use crate::{
         ELECTION_TICKS,
         leader::Leader,
         node::{
-            Node,
+            ReplicaState,
             transfer::{DRAIN_TICKS, TransferReason},
         },
     },
@@ -28,7 +28,7 @@ const DISK_TRANSFER_INTERVAL_TICKS: u64 = 10 * ELECTION_TICKS as u64;
 
 impl<C> Leader<C> {
     /// Transfers leadership to the voter `to`, or to the most suitable voter if `to` is `None`.
-    pub fn transfer_leadership(&mut self, node: &mut Node<C>, to: Option<NodeId>, caller: C) {
+    pub fn transfer_leadership(&mut self, node: &mut ReplicaState<C>, to: Option<NodeId>, caller: C) {
         let target = match to {
             None => node.best_voter().ok_or(MemberRefusal::LastVoter(node.config.id)),
             Some(id) if !node.machine.members().by_id.contains_key(&id) => Err(MemberRefusal::NotFound(id)),
@@ -45,7 +45,7 @@ impl<C> Leader<C> {
     }
 
     /// A leader cannot complete its own removal: it hands over, and the call is repeated at the new leader.
-    pub(super) fn transfer_before_own_removal(&mut self, node: &mut Node<C>, caller: C) {
+    pub(super) fn transfer_before_own_removal(&mut self, node: &mut ReplicaState<C>, caller: C) {
         match node.best_voter() {
             Some(id) => node.begin_transfer(TransferReason::Removal(caller), Some(id)),
             None => {
@@ -57,7 +57,7 @@ impl<C> Leader<C> {
 
     /// Transfers leadership if this leader is low on disk space, because it then rejects all writes. It stays
     /// leader while no other voter has space, because an election would not help.
-    pub fn transfer_if_disk_is_low(&mut self, node: &mut Node<C>) {
+    pub fn transfer_if_disk_is_low(&mut self, node: &mut ReplicaState<C>) {
         if node.disk_is_low
             && self.is_established
             && let Some(to) = node.best_voter_with_disk_space()
@@ -70,13 +70,13 @@ impl<C> Leader<C> {
 
     /// Times this leader's log writes against those of the other voters. Call this whenever the log may have
     /// changed.
-    pub fn time_own_writes(&mut self, node: &Node<C>, now: ClockReading) {
+    pub fn time_own_writes(&mut self, node: &ReplicaState<C>, now: ClockReading) {
         self.disk_lag.observe_log(&node.raw.raft.raft_log, now.monotonic);
     }
 
     /// If this leader's disk is [much slower](super::slow_disk) than the other voters' disks, transfers
     /// leadership to one of those voters. Called on every tick.
-    pub fn transfer_if_disk_is_slow(&mut self, node: &mut Node<C>, now: Nanos) {
+    pub fn transfer_if_disk_is_slow(&mut self, node: &mut ReplicaState<C>, now: Nanos) {
         let late_write = self.disk_lag.tick(now);
         let Some(LateWrite { pending_for, quorum_latency }) = late_write else { return };
 
@@ -102,7 +102,7 @@ impl<C> Leader<C> {
     /// Tells Raft to transfer leadership, once this leader's pending proposals are applied or the wait for
     /// them has timed out. Call this before processing Raft's `Ready`, so that the `Ready` includes the
     /// transfer message.
-    pub fn advance_transfer(&mut self, node: &mut Node<C>) {
+    pub fn advance_transfer(&mut self, node: &mut ReplicaState<C>) {
         let Some(transfer) = &mut node.transfer else { return };
         let has_drained = self.is_idle() || node.ticks - transfer.began_at_tick >= DRAIN_TICKS;
         if let Some(to) = transfer.to
@@ -116,12 +116,12 @@ impl<C> Leader<C> {
 }
 
 /// Whether no transfer or shutdown is in progress, and the disk has not caused a transfer recently.
-fn may_begin_disk_transfer<C>(node: &Node<C>) -> bool {
+fn may_begin_disk_transfer<C>(node: &ReplicaState<C>) -> bool {
     node.transfer.is_none() && !node.is_shutting_down && node.ticks >= node.next_disk_transfer_tick
 }
 
 /// Begins a leadership transfer because of a full or slow disk.
-fn begin_disk_transfer<C>(node: &mut Node<C>, to: NodeId) {
+fn begin_disk_transfer<C>(node: &mut ReplicaState<C>, to: NodeId) {
     node.next_disk_transfer_tick = node.ticks + DISK_TRANSFER_INTERVAL_TICKS;
     node.begin_transfer(TransferReason::Disk, Some(to));
 }

@@ -5,13 +5,13 @@ use tollgate_limiter::LogVersion;
 
 use crate::{
     entry::Registration,
-    replica::{leader::Leader, node::Node},
+    replica::{leader::Leader, node::ReplicaState},
 };
 
 impl<C> Leader<C> {
     /// Advances a rolling upgrade. Once all members support a higher log version, requests a log entry, which
     /// switches to that version. Also records each member's announced version in the replicated state.
-    pub fn advance_upgrade(&mut self, node: &Node<C>) {
+    pub fn advance_upgrade(&mut self, node: &ReplicaState<C>) {
         // Wait until no proposal is pending, because a pending log entry may already record the new versions.
         if self.is_idle() && self.registrations.is_empty() {
             self.needs_entry |= node.common_log_version() > node.machine.log_version();
@@ -24,7 +24,7 @@ impl<C> Leader<C> {
 
 /// Returns a registration for each member whose announced log version differs from the version in the
 /// replicated state.
-fn unrecorded_announcements<C>(node: &Node<C>) -> Vec<Registration> {
+fn unrecorded_announcements<C>(node: &ReplicaState<C>) -> Vec<Registration> {
     if node.machine.log_version() < LogVersion::MEMBER_VERSIONS_ARE_RECORDED {
         return Vec::new();
     }

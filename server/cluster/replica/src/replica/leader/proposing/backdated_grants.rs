@@ -12,7 +12,7 @@ use crate::{
             Leader,
             waiting::{InFlight, Waiters},
         },
-        node::Node,
+        node::ReplicaState,
     },
 };
 
@@ -34,7 +34,7 @@ impl<C> Leader<C> {
     /// little longer to commit.
     pub(super) fn propose_backdated_grants(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         queue_time: QueueTime,
         wall_at_most: WallTime,
     ) {
@@ -81,7 +81,7 @@ impl<C> Leader<C> {
     /// go to less urgent requests that are already in the waiting queue.
     fn start_waits_of_stuck_requests(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         queue_time: QueueTime,
         backdate_by: Nanos,
     ) {
@@ -128,7 +128,7 @@ fn will_wait<C>(
     if !acquire.resources().any(|resource| waiters.has_waiters(resource)) {
         return false;
     }
-    match limiter.refusal(queue_time.stamp, acquire) {
+    match limiter.denial_or_error(queue_time.stamp, acquire) {
         // There is room, but the request must not overtake the waiting requests.
         None => true,
         Some(Ok(CommandOutcome::Denied(_))) => call.has_wait_left(queue_time.monotonic),

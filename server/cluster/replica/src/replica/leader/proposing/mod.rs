@@ -30,7 +30,7 @@ use crate::{
     call::{OpenCall, ReplicaError},
     entry::{Entry, Record},
     handle::OVERLOADED_RETRY_AFTER,
-    replica::node::{Node, mix},
+    replica::node::{ReplicaState, mix},
 };
 
 /// The maximum number of log writes that are not durable yet. At this limit, commands are batched for the
@@ -58,7 +58,7 @@ impl<C> Leader<C> {
     /// After an outage, the leader decides nothing until the cluster clock has restarted. The restart moves
     /// the clock forward by the length of the outage, which could immediately end a lease or a window that
     /// had just begun.
-    pub fn propose(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub fn propose(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         // `None` while the leader cannot timestamp entries.
         let wall_at_most = self.resume_clock(node, now);
         let stamp = node.stamp(now);
@@ -88,7 +88,7 @@ impl<C> Leader<C> {
     /// members' data directories. Does nothing if there is nothing to write.
     fn propose_entry(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         draft: DraftEntry<C>,
         queue_time: QueueTime,
         wall_at_most: WallTime,
@@ -147,7 +147,7 @@ impl<C> Leader<C> {
 
     /// Whether too many writes or log entries are pending, so that new commands should wait for a later
     /// entry.
-    fn is_log_busy(&self, node: &Node<C>) -> bool {
+    fn is_log_busy(&self, node: &ReplicaState<C>) -> bool {
         let log = &node.raw.raft.raft_log;
         let uncommitted = log.last_index().saturating_sub(log.committed);
         let queued = self.command_queue.len();
@@ -161,7 +161,7 @@ impl<C> Leader<C> {
     /// no client would resend them.
     fn handle_dropped_proposal(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         entry: Entry,
         calls: Vec<Option<OpenCall<C>>>,
         by_resource: &CommandsByResource,
@@ -198,7 +198,7 @@ impl<C> Leader<C> {
     /// Starts the leader's cluster clock if it is not running yet. Returns an upper bound on the current wall
     /// time, or `None` if the leader cannot timestamp log entries yet. In a new cluster, also requests a log
     /// entry to record the starting time.
-    fn resume_clock(&mut self, node: &mut Node<C>, now: ClockReading) -> Option<WallTime> {
+    fn resume_clock(&mut self, node: &mut ReplicaState<C>, now: ClockReading) -> Option<WallTime> {
         let last_stamp = node.machine.limiter().now();
         // An outage is measured from the timestamp of the last log entry before it. Wait until this leader
         // has applied the first entry of its own term, because only then are all earlier entries applied.
@@ -216,7 +216,7 @@ impl<C> Leader<C> {
 
     /// Requests a log entry, even an empty one, when a lease is due to expire, because leases expire only
     /// when an entry is applied. An idle cluster without leases writes nothing.
-    pub(super) fn request_entry_if_lease_is_due(&mut self, node: &Node<C>, now: ClockReading) {
+    pub(super) fn request_entry_if_lease_is_due(&mut self, node: &ReplicaState<C>, now: ClockReading) {
         if self.is_idle()
             && let Some(due) = node.machine.limiter().next_due()
             && due <= node.stamp(now).cluster
@@ -228,13 +228,13 @@ impl<C> Leader<C> {
 
 /// Generates the random identity of a new cluster. The replica has no random generator, so it derives the
 /// identity from the current time and its incarnation.
-fn new_cluster_identity<C>(node: &Node<C>, stamp: Stamp) -> Founding {
+fn new_cluster_identity<C>(node: &ReplicaState<C>, stamp: Stamp) -> Founding {
     // Compute when the cluster was created, which is when its cluster time was zero.
     let at = WallTime(stamp.wall.0.saturating_sub_unsigned(stamp.cluster.0));
     Founding { at, id: mix(node.config.incarnation ^ stamp.wall.0.cast_unsigned()) }
 }
 
-fn is_transferring_leadership<C>(node: &Node<C>) -> bool {
+fn is_transferring_leadership<C>(node: &ReplicaState<C>) -> bool {
     node.transfer.is_some() || node.raw.raft.lead_transferee.is_some()
 }
 
@@ -246,7 +246,7 @@ mod tests {
     use crate::{replica::ReplicaConfig, storage::Recovered};
 
     /// Raft drops all proposals of this node, because it was never elected.
-    fn unelected_node() -> Node<()> {
+    fn unelected_node() -> ReplicaState<()> {
         let config = ReplicaConfig {
             id: 1,
             incarnation: 1,
@@ -256,7 +256,7 @@ mod tests {
             seed: Some(1),
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        Node::new(config, Recovered::default(), &logger).unwrap()
+        ReplicaState::new(config, Recovered::default(), &logger).unwrap()
     }
 
     #[test]

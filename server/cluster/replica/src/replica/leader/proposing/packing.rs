@@ -20,13 +20,13 @@ use super::{DraftEntry, command_queue::QueuedCommand};
 use crate::{
     call::OpenCall,
     entry::COMMANDS_MAX,
-    replica::{CallSubject, leader::Leader, node::Node},
+    replica::{CallSubject, leader::Leader, node::ReplicaState},
 };
 
 impl<C> Leader<C> {
     /// Builds a log entry from the retries that are ready, the queued commands, and the waiting requests that
     /// can be granted now.
-    pub(super) fn build_entry(&mut self, node: &mut Node<C>, queue_time: QueueTime) -> DraftEntry<C> {
+    pub(super) fn build_entry(&mut self, node: &mut ReplicaState<C>, queue_time: QueueTime) -> DraftEntry<C> {
         let queued = self.command_queue.len();
         let mut draft = DraftEntry::with_capacity(queued.min(COMMANDS_MAX as usize));
         self.decide_held_retries(node, queue_time, &mut draft);
@@ -36,7 +36,12 @@ impl<C> Leader<C> {
     }
 
     /// Takes commands from the command queue until the queue is empty or the entry is full.
-    fn pack_queued_commands(&mut self, node: &mut Node<C>, queue_time: QueueTime, draft: &mut DraftEntry<C>) {
+    fn pack_queued_commands(
+        &mut self,
+        node: &mut ReplicaState<C>,
+        queue_time: QueueTime,
+        draft: &mut DraftEntry<C>,
+    ) {
         let mut packed = 0;
         while !draft.entry.is_full() {
             // Prefetch the memory that the next commands will read. This only affects speed.
@@ -65,7 +70,7 @@ impl<C> Leader<C> {
     /// Proposes a permit request, denies it, or moves it to the waiting queue.
     fn decide_acquire(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         call: OpenCall<C>,
         queue_time: QueueTime,
@@ -80,7 +85,7 @@ impl<C> Leader<C> {
         if let Some(missing_instance_index) = node.machine.limiter().missing_instance(&acquire) {
             // `refusal` returns the denial or error that the request would get, and `None` if it would
             // succeed.
-            match node.machine.limiter().refusal(queue_time.stamp, &acquire) {
+            match node.machine.limiter().denial_or_error(queue_time.stamp, &acquire) {
                 // A retry is never refused here, because its earlier attempt may have been granted.
                 Some(result) if !call.is_retry => {
                     self.send_result(node, call, Box::new(result), CallSubject::Acquire(acquire), queue_time)
@@ -105,7 +110,7 @@ impl<C> Leader<C> {
     /// attempt of the request. The draft counts as an earlier entry unless it is empty.
     fn hold_retry(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         call: OpenCall<C>,
         queue_time: QueueTime,
@@ -122,7 +127,12 @@ impl<C> Leader<C> {
     }
 
     /// Decides the held retries whose earlier log entries are applied.
-    fn decide_held_retries(&mut self, node: &mut Node<C>, queue_time: QueueTime, draft: &mut DraftEntry<C>) {
+    fn decide_held_retries(
+        &mut self,
+        node: &mut ReplicaState<C>,
+        queue_time: QueueTime,
+        draft: &mut DraftEntry<C>,
+    ) {
         while !draft.entry.is_full()
             && let Some((acquire, call)) = self.take_retry(node.machine.index())
         {
@@ -140,7 +150,7 @@ impl<C> Leader<C> {
                 // have granted an earlier attempt. (If an alternative resource has room, the request joins
                 // the waiting queue instead.)
                 _ if !call.has_wait_left(queue_time.monotonic)
-                    && limiter.refusal(queue_time.stamp, &acquire).is_some() =>
+                    && limiter.denial_or_error(queue_time.stamp, &acquire).is_some() =>
                 {
                     draft.push_acquire(acquire, call);
                 }
@@ -163,7 +173,7 @@ impl<C> Leader<C> {
     /// Decides the first attempt of a request by checking it against the applied state.
     fn decide_first_attempt(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         call: OpenCall<C>,
         others_wait: bool,
@@ -177,7 +187,7 @@ impl<C> Leader<C> {
         let refusal = if is_known_to_have_room {
             None
         } else {
-            node.machine.limiter().refusal(queue_time.stamp, &acquire)
+            node.machine.limiter().denial_or_error(queue_time.stamp, &acquire)
         };
         match refusal {
             Some(Ok(CommandOutcome::Denied(_))) if call.has_wait_left(queue_time.monotonic) => {

@@ -8,7 +8,7 @@ use tollgate_limiter::{ClusterTime, LogVersion, Nanos};
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
 
-use crate::replica::{leader::Leader, node::Node};
+use crate::replica::{leader::Leader, node::ReplicaState};
 
 /// The maximum number of resources whose queue length is sampled in one log entry. The usage history tracks
 /// this many resources individually.
@@ -16,7 +16,7 @@ const QUEUES_SAMPLED_MAX: usize = 128;
 
 impl<C> Leader<C> {
     /// Counts the deferred calls in the proxies' reports. Several proxies can report one store.
-    pub fn count_backlogs(&mut self, node: &Node<C>, now: Nanos) {
+    pub fn count_backlogs(&mut self, node: &ReplicaState<C>, now: Nanos) {
         let mut by_store = BTreeMap::new();
         for upstream in
             self.proxy_reports(node, now, |_| true).into_iter().flat_map(|report| report.upstreams)
@@ -35,7 +35,7 @@ impl<C> Leader<C> {
     /// Makes an idle leader propose a log entry when it is time to record the queue lengths for the history.
     /// The lengths are normally added to an entry that grants permits, but there may be no such entry while
     /// all requests wait.
-    pub fn sample_queues_if_due(&mut self, node: &Node<C>, now: ClockReading) {
+    pub fn sample_queues_if_due(&mut self, node: &ReplicaState<C>, now: ClockReading) {
         self.needs_entry |= self.is_idle()
             && !self.queue_lengths_due(node, node.machine.log_version(), node.stamp(now).cluster).is_empty();
     }
@@ -44,7 +44,7 @@ impl<C> Leader<C> {
     /// Returns an empty list if it is not, or if a proposed log entry already records them.
     pub(super) fn queue_lengths_due(
         &self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         log_version: LogVersion,
         now: ClusterTime,
     ) -> Vec<QueueLength> {

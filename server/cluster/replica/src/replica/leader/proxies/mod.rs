@@ -31,7 +31,7 @@ use crate::{
     call::{ProxyId, ProxyReport, ProxyRequest, ReplicaError, Reply},
     entry::{Record, WatchedProxy},
     machine::WatchedProxies,
-    replica::node::Node,
+    replica::node::ReplicaState,
 };
 
 /// How long a proxy counts as running after its last report.
@@ -340,7 +340,7 @@ impl<C> Leader<C> {
     /// proxy.
     pub(super) fn receive_proxy_report(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         mut report: ProxyReport,
         token: Option<TokenId>,
         caller: C,
@@ -359,7 +359,7 @@ impl<C> Leader<C> {
     }
 
     /// Moves the report's lost calls into the next log entry, as far as that has room for them.
-    fn take_lost_calls(&mut self, node: &Node<C>, report: &mut ProxyReport) {
+    fn take_lost_calls(&mut self, node: &ReplicaState<C>, report: &mut ProxyReport) {
         let may_write = node.machine.log_version() >= LogVersion::LOST_CALLS_ARE_COUNTED && !node.disk_is_low;
         let unwritten = &mut self.proxies.unwritten_lost_calls;
         for lost in report.upstreams.iter_mut().flat_map(|upstream| upstream.lost_calls.drain(..)) {
@@ -375,7 +375,7 @@ impl<C> Leader<C> {
 
     /// Periodically updates the records of silent proxies, and requests a log entry if any record has
     /// changed.
-    pub(super) fn sweep_proxies(&mut self, node: &Node<C>, now: Nanos) {
+    pub(super) fn sweep_proxies(&mut self, node: &ReplicaState<C>, now: Nanos) {
         if !self.is_established {
             return;
         }
@@ -396,7 +396,7 @@ impl<C> Leader<C> {
     /// upstreams whose resource passes the filter `is_wanted`.
     pub fn proxy_reports(
         &self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         now: Nanos,
         is_wanted: impl Fn(&ResourceName) -> bool,
     ) -> Vec<ProxyReport> {

@@ -34,7 +34,7 @@ use super::{Leader, proposing::CommandQueue, waiting::Waiters};
 use crate::{
     call::{OpenCall, Worker},
     observer::Observation,
-    replica::{CallSubject, node::Node},
+    replica::{CallSubject, node::ReplicaState},
 };
 
 /// A worker that still wants permits this long after it cancelled a call is not shutting down. Requests from
@@ -52,7 +52,7 @@ impl<C> Leader<C> {
     /// waiting queue.
     pub(super) fn receive_heartbeat(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         worker: &Worker,
         permits: &[PermitId],
         now: ClockReading,
@@ -79,7 +79,7 @@ impl<C> Leader<C> {
     /// Records what a worker's command says about whether the worker is shutting down.
     pub(super) fn watch_for_shutdown(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         worker: &Worker,
         command: &mut Command,
         is_retry: bool,
@@ -104,7 +104,13 @@ impl<C> Leader<C> {
     /// Adds a granted permit to the worker's session, if the permit's slots depend on that worker's
     /// heartbeats. Also gives `grant` a deadline for sending the vendor call. Otherwise a frozen worker could
     /// wake up and send the call after its slot was given away.
-    pub(super) fn bind_to_session(&mut self, node: &Node<C>, worker: &Worker, grant: &mut Grant, now: Nanos) {
+    pub(super) fn bind_to_session(
+        &mut self,
+        node: &ReplicaState<C>,
+        worker: &Worker,
+        grant: &mut Grant,
+        now: Nanos,
+    ) {
         let limiter = node.machine.limiter();
         if !limiter.follows_session(grant.permit, worker.team, &worker.session) {
             return;
@@ -121,7 +127,7 @@ impl<C> Leader<C> {
     }
 
     /// Pauses the sessions that have fallen silent, and frees their slots. Called on every tick.
-    pub(super) fn check_session_timeouts(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub(super) fn check_session_timeouts(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let now = now.monotonic;
         if now < self.sessions.checked_at + CHECK_INTERVAL {
@@ -133,7 +139,7 @@ impl<C> Leader<C> {
 
     /// Pauses each session after [`PAUSE_AFTER`] of silence. After [`FREE_AFTER`], marks its permits as
     /// silent and drops it.
-    fn sweep_sessions(&mut self, node: &mut Node<C>, queue_time: QueueTime) {
+    fn sweep_sessions(&mut self, node: &mut ReplicaState<C>, queue_time: QueueTime) {
         let now = queue_time.monotonic;
         let Leader { sessions, waiters, command_queue, .. } = self;
         let limiter = node.machine.limiter();
@@ -180,7 +186,7 @@ impl<C> Leader<C> {
 
     /// Records if heartbeats may be missing through the cluster's own fault: this node has stalled, is
     /// overloaded or cannot write, or it has lost a follower through which workers may have sent them.
-    fn check_for_disruption(&mut self, node: &Node<C>, now: Nanos) {
+    fn check_for_disruption(&mut self, node: &ReplicaState<C>, now: Nanos) {
         let members = node.machine.members().by_id.keys();
         let peers_in_contact = members.filter(|id| node.recent_peer(**id).is_some()).count();
         let is_overloaded = !self.has_room();
@@ -197,7 +203,7 @@ impl<C> Leader<C> {
     /// Denies a request whose wait has ended while it was parked.
     fn deny_parked_request(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         mut call: OpenCall<C>,
         queue_time: QueueTime,
@@ -208,7 +214,8 @@ impl<C> Leader<C> {
         call.waited = call.waited_by(queue_time.monotonic);
         // If no limit refuses the request, deny it as if other requests had been ahead of it.
         let passed_over = Ok(CommandOutcome::Denied(Denial::others_wait(None, CHECK_INTERVAL)));
-        let result = node.machine.limiter().refusal(queue_time.stamp, &acquire).unwrap_or(passed_over);
+        let result =
+            node.machine.limiter().denial_or_error(queue_time.stamp, &acquire).unwrap_or(passed_over);
         self.send_result(node, call, Box::new(result), CallSubject::Acquire(acquire), queue_time);
     }
 }

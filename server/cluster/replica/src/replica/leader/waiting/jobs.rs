@@ -5,7 +5,7 @@ use tollgate_queue::{JobRequest, QueueTime};
 
 use crate::{
     call::OpenCall,
-    replica::{leader::Leader, node::Node},
+    replica::{leader::Leader, node::ReplicaState},
 };
 
 impl<C> Leader<C> {
@@ -17,7 +17,7 @@ impl<C> Leader<C> {
     /// Drops the jobs' forecasts at the resources that an operator has changed with these applied commands.
     pub fn drop_outdated_job_forecasts(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         commands: &[Command],
         results: &[CommandResult],
     ) {
@@ -35,7 +35,7 @@ impl<C> Leader<C> {
     /// Whether the request is a job's, and would wait for a permit that cannot come in time.
     pub(super) fn is_job_waiting_in_vain(
         &self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         acquire: &Acquire,
         call: &OpenCall<C>,
         queue_time: QueueTime,
@@ -51,7 +51,7 @@ impl<C> Leader<C> {
     /// If the request is a job's, gives its denial the time of its place. Any other result ends that place.
     pub fn update_job(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         acquire: &Acquire,
         call: &OpenCall<C>,
         result: &mut CommandResult,

@@ -46,7 +46,7 @@ use super::{Leader, proposing::DraftEntry};
 use crate::{
     call::{CallNumber, FullQueue, OpenCall, ReplicaError, Reply},
     observer::Observation,
-    replica::{CallSubject, Effect, node::Node},
+    replica::{CallSubject, Effect, node::ReplicaState},
 };
 
 /// The maximum number of waiting requests proposed in one log entry. The other requests go into the next
@@ -70,7 +70,7 @@ impl<C> Leader<C> {
 
     /// Handles a client's cancellation of a permit request, by removing the request from the waiting queue.
     /// If the request is already proposed, its permit is given back after the grant.
-    pub fn cancel(&mut self, node: &mut Node<C>, number: CallNumber, now: ClockReading) {
+    pub fn cancel(&mut self, node: &mut ReplicaState<C>, number: CallNumber, now: ClockReading) {
         if seeded_bug!("cancelled-is-granted") {
             return;
         }
@@ -84,7 +84,7 @@ impl<C> Leader<C> {
     /// have stopped, the request is parked in the worker's session instead.
     pub(super) fn enter_waiting_queue(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         mut call: OpenCall<C>,
         queue_time: QueueTime,
@@ -131,7 +131,7 @@ impl<C> Leader<C> {
     /// the queue is full.
     fn enqueue_or_reject(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         call: OpenCall<C>,
         queue_time: QueueTime,
@@ -154,7 +154,7 @@ impl<C> Leader<C> {
             // A request that cannot wait for its turn skips it.
             Err(Full { waiter, .. })
                 if limiter.takes_turns(&waiter.acquire)
-                    && limiter.refusal(queue_time.stamp, &waiter.acquire).is_none() =>
+                    && limiter.denial_or_error(queue_time.stamp, &waiter.acquire).is_none() =>
             {
                 self.waiters.queue.enter(Waiter { max_wait: Nanos::ZERO, ..waiter }, limiter, queue_time)
             }
@@ -182,7 +182,7 @@ impl<C> Leader<C> {
     /// wait has ended.
     pub(super) fn serve_waiters(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         queue_time: QueueTime,
         draft: &mut DraftEntry<C>,
     ) {
@@ -201,7 +201,7 @@ impl<C> Leader<C> {
 
     /// Replies to the requests whose wait has timed out. Used while the leader cannot propose log entries,
     /// and so cannot grant any request.
-    pub(super) fn time_out_waiters(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub(super) fn time_out_waiters(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let max_grants = 0;
         for request in self.dequeue_ready(node, queue_time, max_grants, None) {
@@ -215,7 +215,7 @@ impl<C> Leader<C> {
     /// requests whose wait has ended (`Dequeued::Refuse`).
     fn dequeue_ready(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         queue_time: QueueTime,
         max_grants: usize,
         draft: Option<&DraftEntry<C>>,
@@ -234,7 +234,7 @@ impl<C> Leader<C> {
     /// and 1 its first alternative.
     pub(super) fn propose_waiter(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         waiter: Waiter<OpenCall<C>>,
         alternative: u32,
         queue_time: QueueTime,
@@ -259,7 +259,7 @@ impl<C> Leader<C> {
 
     /// Rejects a waiting request whose token was revoked or has expired. The next request in the queue gets
     /// the capacity instead.
-    fn refuse_revoked(&mut self, node: &mut Node<C>, acquire: &Acquire, call: OpenCall<C>) {
+    fn refuse_revoked(&mut self, node: &mut ReplicaState<C>, acquire: &Acquire, call: OpenCall<C>) {
         self.waiters.stop_tracking(&call);
         for resource in acquire.resources() {
             self.waiters.queue.on_resource_changed(resource);
@@ -270,7 +270,7 @@ impl<C> Leader<C> {
     /// Replies to a request that has left the queue without being proposed, for example after a timeout.
     pub(super) fn end_wait(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         waiter: Waiter<OpenCall<C>>,
         result: CommandResult,
         queue_time: QueueTime,
@@ -297,7 +297,7 @@ impl<C> Leader<C> {
     /// has cancelled it.
     pub(super) fn requeue(
         &mut self,
-        node: &mut Node<C>,
+        node: &mut ReplicaState<C>,
         acquire: Arc<Acquire>,
         call: OpenCall<C>,
         queue_time: QueueTime,
@@ -309,7 +309,7 @@ impl<C> Leader<C> {
 }
 
 /// Whether the request names a resource that must first be created from a template, which takes a log entry.
-fn needs_resource_from_template<C>(node: &Node<C>, acquire: &Acquire) -> bool {
+fn needs_resource_from_template<C>(node: &ReplicaState<C>, acquire: &Acquire) -> bool {
     node.machine.limiter().missing_instance(acquire).is_some()
 }
 

@@ -12,7 +12,7 @@ use crate::{
     entry::Entry,
     replica::{
         leader::{Leader, proposing::DraftEntry},
-        node::Node,
+        node::ReplicaState,
     },
 };
 
@@ -21,7 +21,7 @@ impl<C> Leader<C> {
     /// entry can grant the slots again. Otherwise the slots would stay unused until the next entry commits.
     pub fn offer_freed_slots_to_queue(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         command: &Command,
         draft: &mut DraftEntry<C>,
     ) {
@@ -41,7 +41,7 @@ impl<C> Leader<C> {
     }
 
     /// Returns the capacity that `entry` will free. Call this before applying the log entry.
-    pub fn freed_by(&self, node: &Node<C>, entry: &Entry) -> Vec<Freed> {
+    pub fn freed_by(&self, node: &ReplicaState<C>, entry: &Entry) -> Vec<Freed> {
         if self.waiters.queue.is_empty() {
             return Vec::new();
         }
@@ -53,7 +53,7 @@ impl<C> Leader<C> {
     /// has freed.
     pub fn report_to_queue(
         &mut self,
-        node: &Node<C>,
+        node: &ReplicaState<C>,
         entry: &Entry,
         results: &[CommandResult],
         freed: &[Freed],

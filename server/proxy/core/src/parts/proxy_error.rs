@@ -19,7 +19,7 @@ const INSTANCE_WAIT: Duration = Duration::from_secs(60);
 
 /// An error that the proxy returns instead of a response from the vendor.
 #[derive(Clone, Debug)]
-pub struct Refusal {
+pub struct ProxyError {
     pub(crate) status: StatusCode,
     /// The code that the caller sees in `Tollgate-Error` and in the body.
     pub reason: Reason,
@@ -46,10 +46,10 @@ pub struct Refusal {
     pub invalid_call: Option<Box<InvalidCall>>,
 }
 
-impl Refusal {
+impl ProxyError {
     /// Creates an error with a machine-readable `reason` code and a human-readable `message`.
-    pub fn new(status: StatusCode, reason: Reason, message: impl Into<String>) -> Refusal {
-        Refusal {
+    pub fn new(status: StatusCode, reason: Reason, message: impl Into<String>) -> ProxyError {
+        ProxyError {
             status,
             reason,
             cause: reason,
@@ -65,50 +65,50 @@ impl Refusal {
     }
 
     /// A 400 error for a request that is not valid.
-    pub fn invalid(message: impl Into<String>) -> Refusal {
-        Refusal::new(StatusCode::BAD_REQUEST, Reason::InvalidRequest, message)
+    pub fn invalid(message: impl Into<String>) -> ProxyError {
+        ProxyError::new(StatusCode::BAD_REQUEST, Reason::InvalidRequest, message)
     }
 
     /// A 429 error for a call that cannot get a permit before its deadline.
-    pub(crate) fn limited(message: String, retry_after: Duration) -> Refusal {
+    pub(crate) fn limited(message: String, retry_after: Duration) -> ProxyError {
         let retry_after = Some(retry_after);
-        Refusal {
+        ProxyError {
             retry_after,
             cause: Reason::LimitReached,
-            ..Refusal::new(StatusCode::TOO_MANY_REQUESTS, Reason::RateLimited, message)
+            ..ProxyError::new(StatusCode::TOO_MANY_REQUESTS, Reason::RateLimited, message)
         }
     }
 
     /// A 429 error for a call whose permit the cluster has denied.
-    pub(crate) fn denied(denial: &Denial, message: String, retry_after: Duration) -> Refusal {
+    pub(crate) fn denied(denial: &Denial, message: String, retry_after: Duration) -> ProxyError {
         let cause = match denial.reason {
             DenialReason::BudgetExhausted { .. } => Reason::BudgetReached,
             DenialReason::CircuitOpen { .. } => Reason::VendorErrors,
             DenialReason::Paused { .. } | DenialReason::Paced { .. } => Reason::RateLimited,
             _ => Reason::LimitReached,
         };
-        Refusal { cause, ..Refusal::limited(message, retry_after) }
+        ProxyError { cause, ..ProxyError::limited(message, retry_after) }
     }
 
     /// A 503 error for a temporary problem. The caller may retry after a second.
-    pub fn unavailable(reason: Reason, message: impl Into<String>) -> Refusal {
+    pub fn unavailable(reason: Reason, message: impl Into<String>) -> ProxyError {
         let retry_after = Some(Duration::from_secs(1));
-        Refusal { retry_after, ..Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason, message) }
+        ProxyError { retry_after, ..ProxyError::new(StatusCode::SERVICE_UNAVAILABLE, reason, message) }
     }
 
     /// Sets a more exact cause for alerts, which callers do not see.
-    pub fn with_cause(self, cause: Reason) -> Refusal {
-        Refusal { cause, ..self }
+    pub fn with_cause(self, cause: Reason) -> ProxyError {
+        ProxyError { cause, ..self }
     }
 
     /// A 503 error for a problem that persists until an operator fixes it.
-    pub fn misconfigured(message: impl Into<String>) -> Refusal {
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Misconfigured, message)
+    pub fn misconfigured(message: impl Into<String>) -> ProxyError {
+        ProxyError::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Misconfigured, message)
     }
 
     /// An error response with a JSON body.
     pub fn response(status: StatusCode, reason: &str, message: &str) -> Response<Body> {
-        Refusal::json_response(status, &ErrorResponse::new(reason, message))
+        ProxyError::json_response(status, &ErrorResponse::new(reason, message))
     }
 
     fn json_response(status: StatusCode, body: &ErrorResponse) -> Response<Body> {
@@ -126,10 +126,10 @@ impl Refusal {
 
     /// Builds the HTTP response.
     pub fn into_response(self) -> Response<Body> {
-        let Refusal { status, reason, message, retry_after, invalid_call, .. } = self;
+        let ProxyError { status, reason, message, retry_after, invalid_call, .. } = self;
         let mut body = ErrorResponse::new(reason.code(), &message);
         body.invalid_call = invalid_call.map(|call| *call);
-        let mut response = Refusal::json_response(status, &body);
+        let mut response = ProxyError::json_response(status, &body);
         let headers = response.headers_mut();
         if let Some(wait) = retry_after {
             let millis = u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(1);
@@ -152,43 +152,43 @@ fn is_instance_limit(error: &Error) -> bool {
     matches!(error.reason().as_deref(), Some("TOO_MANY_INSTANCES" | "TOKEN_QUOTA_EXCEEDED"))
 }
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Refusal {
+impl From<Error> for ProxyError {
+    fn from(error: Error) -> ProxyError {
         let message = error.to_string();
         match error {
             Error::Denied(denial) => match denial.retry_after {
-                Some(wait) => Refusal::denied(&denial, message, wait),
+                Some(wait) => ProxyError::denied(&denial, message, wait),
                 // A denial without a retry time lasts until an operator acts.
-                None => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Paused, message),
+                None => ProxyError::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Paused, message),
             },
-            Error::QueueFull { retry_after, .. } => Refusal::limited(message, retry_after),
+            Error::QueueFull { retry_after, .. } => ProxyError::limited(message, retry_after),
             // The proxy may have started during an outage, so a guess about its settings must not fail a
             // call.
             error if error.blames_connection_settings() => {
-                Refusal::unavailable(Reason::ClusterUnavailable, message)
+                ProxyError::unavailable(Reason::ClusterUnavailable, message)
             }
             // Nodes name a field. An error without one, such as a load balancer's 413, is not the caller's.
             Error::Invalid { violations, .. } if !violations.is_empty() => {
                 let is_cost = |field: &str| field == "cost" || field.starts_with("amounts");
                 let is_too_costly = violations.iter().all(|violation| is_cost(&violation.field));
-                Refusal { is_too_costly, ..Refusal::invalid(message) }
+                ProxyError { is_too_costly, ..ProxyError::invalid(message) }
             }
             Error::NotFound { .. } => {
-                Refusal::misconfigured(format!("{message}; define it with `tollgate resource apply`"))
+                ProxyError::misconfigured(format!("{message}; define it with `tollgate resource apply`"))
             }
             // A limit is tracking too many subjects or consumers to add another. The cluster itself is
             // available, so this error has its own reason.
             error if error.reason().as_deref() == Some("TOO_MANY_SCOPE_VALUES") => {
-                Refusal::unavailable(Reason::TooManyScopeValues, message)
+                ProxyError::unavailable(Reason::TooManyScopeValues, message)
             }
             // The template or the proxy's token cannot create another instance until an idle instance is
             // removed.
             error if is_instance_limit(&error) => {
                 let retry_after = Some(INSTANCE_WAIT);
-                Refusal { retry_after, ..Refusal::unavailable(Reason::TooManyInstances, message) }
+                ProxyError { retry_after, ..ProxyError::unavailable(Reason::TooManyInstances, message) }
             }
-            error if error.is_temporary() => Refusal::unavailable(Reason::ClusterUnavailable, message),
-            _ => Refusal::misconfigured(format!("the cluster refuses the proxy: {message}")),
+            error if error.is_temporary() => ProxyError::unavailable(Reason::ClusterUnavailable, message),
+            _ => ProxyError::misconfigured(format!("the cluster refuses the proxy: {message}")),
         }
     }
 }
