@@ -23,7 +23,7 @@ WAIT_S = 2 * PATIENCE_S  # Longer than the samples retry, and shorter than they 
 class Call(ExitStack):
     """One run of a sample, with its own vendor. Both end with the `with` block."""
 
-    def __init__(self, worker, nodes, resource, *operation):
+    def __init__(self, worker, nodes, resource, *operation, path=PATH):
         super().__init__()
         vendor = self.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Vendor))
         vendor.requests = self.requests = []
@@ -32,12 +32,12 @@ class Call(ExitStack):
         threading.Thread(target=vendor.serve_forever, daemon=True).start()
         self.callback(vendor.shutdown)
         environment = os.environ | {"TOLLGATE_NODES": ",".join(node.client for node in nodes), "VENDOR_TOKEN": "token"}
-        command = [*worker, resource, f"http://127.0.0.1:{vendor.server_port}{PATH}", *operation]
+        command = [*worker, resource, f"http://127.0.0.1:{vendor.server_port}{path}", *operation]
         self.process = self.enter_context(
             subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         )
         self.callback(self.process.kill)
-        self.errors = ""
+        self.path, self.errors = path, ""
 
     def wait_for_request(self):
         assert eventually(lambda: self.requests or self.process.poll() is not None, WAIT_S)
@@ -49,7 +49,7 @@ class Call(ExitStack):
     def result(self):
         """The exit status and output of the worker, which must have called the vendor exactly once."""
         output, self.errors = self.process.communicate(timeout=WAIT_S)
-        assert self.requests == [(PATH, "Bearer token")], self.errors
+        assert self.requests == [(self.path, "Bearer token")], self.errors
         return self.process.returncode, output
 
 

@@ -13,6 +13,7 @@ import signal
 import socket
 import subprocess
 import sys
+import uuid
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -149,16 +150,18 @@ def test_a_worker_reports_its_route_and_the_body_of_an_error(cluster, name):
 @pytest.mark.parametrize("name", ALL_WORKERS)
 def test_the_refusal_of_a_slow_call_holds_only_its_operation(cluster, name):
     resource, node = f"slow/{name}", cluster.leader()
-    create_resource(cluster, resource, lease=None, settle_within=seconds(0.2))
-    with Call(sample(name), cluster.nodes, resource, "export") as call:
-        call.wait_for_request()
-        # The witness is younger than the worker's permit, so it ends later.
-        witness = acquire(node, resource).granted.permit_id
-        assert eventually(lambda: has_ended(node, witness))
-        call.respond(429, {"Retry-After": "3600"})
-        assert call.result() == (0, "429\n"), call.errors
+    refuse_a_slow_call(sample(name), cluster, resource, "export")
     assert acquire(node, resource, "export").denied.reason == permit_pb2.DENIAL_REASON_PAUSED, "the feedback was lost"
     assert acquire(node, resource, "search").HasField("granted")
+
+
+@pytest.mark.parametrize("name", ALL_WORKERS)
+@pytest.mark.parametrize("path", ["/v62.0/reports/{id}/export/?page=1", "/files/{id}" + "/folder" * 40], ids=["short", "long"])
+def test_the_refusal_of_a_slow_call_without_labels_holds_only_its_endpoint(cluster, name, path):
+    resource, node = f"unlabelled/{name}-{len(path)}", cluster.leader()
+    refuse_a_slow_call(sample(name), cluster, resource, path=path.format(id=42))
+    assert acquire(node, resource).HasField("granted"), "the refusal holds other endpoints"
+    assert acquire(node, resource, path=path.format(id=43)).denied.reason == permit_pb2.DENIAL_REASON_PAUSED, "the feedback was lost"
 
 
 @pytest.mark.parametrize("name", ALL_WORKERS)
@@ -265,6 +268,19 @@ def reach_the_end_of_the_lease(worker, cluster, resource):
         assert "could not re" not in call.errors
 
 
+def refuse_a_slow_call(worker, cluster, resource, *operation, path=PATH):
+    """The vendor responds with 429 after the worker's permit has ended."""
+    node = cluster.leader()
+    create_resource(cluster, resource, lease=None, settle_within=seconds(0.2))
+    with Call(worker, cluster.nodes, resource, *operation, path=path) as call:
+        call.wait_for_request()
+        # The witness is younger than the worker's permit, so it ends later.
+        witness = acquire(node, resource, "witness").granted.permit_id
+        assert eventually(lambda: has_ended(node, witness))
+        call.respond(429, {"Retry-After": "3600"})
+        assert call.result() == (0, "429\n"), call.errors
+
+
 def outlast_a_lease(worker, failure):
     with Cluster() as cluster:
         for name in ("vendor/slow", "vendor/witness", "vendor/later"):
@@ -328,8 +344,8 @@ def close_every_connection(worker):
                 node.accept()[0].close()
 
 
-def acquire(node, resource, operation=""):
-    request = permit_pb2.AcquirePermitRequest(resource=resource, operation=operation, request_id=f"test-{resource}-{operation}", path=PATH)
+def acquire(node, resource, operation="", path=PATH):
+    request = permit_pb2.AcquirePermitRequest(resource=resource, operation=operation, request_id=str(uuid.uuid4()), path=path)
     return until_answered(lambda: node.permits.AcquirePermit(request, timeout=5))
 
 

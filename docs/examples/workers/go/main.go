@@ -16,6 +16,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
@@ -36,6 +37,9 @@ import (
 
 // A redirect would be a second call without a permit.
 var vendor = http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+
+// A path segment that is a name or a version, and not an id.
+var word = regexp.MustCompile(`^([A-Za-z_.$:-]{1,24}|v[0-9.]{1,4})$`)
 
 func main() {
 	if len(os.Args) < 3 {
@@ -154,10 +158,26 @@ func release(stub pb.PermitServiceClient, ask *pb.AcquirePermitRequest, permit *
 		// PERMIT_ENDED: the cluster has forgotten the call's labels, but its result still counts.
 		_, err = stub.ReportFeedback(ctx, &pb.ReportFeedbackRequest{
 			Resource: permit.Resource, PermitId: permit.PermitId, Key: permit.Key, Outcome: report.Outcome, Feedback: report.Feedback,
-			Operation: ask.Operation, Endpoint: ask.Endpoint, Consumer: ask.Consumer, Subject: ask.Subject,
+			Operation: ask.Operation, Endpoint: endpoint(ask), Consumer: ask.Consumer, Subject: ask.Subject,
 		})
 	}
 	if err != nil {
 		log.Print("could not report the outcome: ", err)
 	}
+}
+
+// endpoint is for ReportFeedback, which has no path. It names a call without labels much as the node does,
+// such as "GET /v3/contacts/*": without ids or secrets, and within 200 bytes.
+func endpoint(ask *pb.AcquirePermitRequest) string {
+	if ask.Operation != "" || ask.Endpoint != "" {
+		return ask.Endpoint
+	}
+	path, _, _ := strings.Cut(ask.Path, "?")
+	segments := strings.FieldsFunc(path, func(r rune) bool { return r == '/' })
+	for i, segment := range segments {
+		if !word.MatchString(segment) {
+			segments[i] = "*"
+		}
+	}
+	return ask.Method + " /" + strings.Join(segments[:min(len(segments), 7)], "/")
 }

@@ -49,6 +49,9 @@ public class Worker {
   /** Returns the vendor's response to one request. The labels are the resource, and any of operation, endpoint, consumer and subject. */
   HttpResponse<byte[]> call(AcquirePermitRequest labels, HttpRequest request) throws Exception {
     var grant = acquire(labels, request);
+    if (labels.getOperation().isEmpty() && labels.getEndpoint().isEmpty()) {
+      labels = labels.toBuilder().setEndpoint(endpoint(request)).build(); // Only for ReportFeedback, which has no path.
+    }
     var call = vendor.sendAsync(request, HttpResponse.BodyHandlers.ofByteArray());
     var report = ReleasePermitRequest.newBuilder().setOutcome(Outcome.OUTCOME_UNKNOWN);
     try {
@@ -163,6 +166,13 @@ public class Worker {
     } catch (TimeoutException stillRunning) {
       return false;
     }
+  }
+
+  /** Names a call much as the node does, such as "GET /v3/contacts/*": without ids or secrets, and within 200 bytes. */
+  static String endpoint(HttpRequest request) {
+    var names = Arrays.stream(request.uri().getRawPath().split("/")).filter(segment -> !segment.isEmpty()).limit(7)
+        .map(segment -> segment.matches("[A-Za-z_.$:-]{1,24}|v[0-9.]{1,4}") ? segment : "*");
+    return request.method() + " /" + String.join("/", names.toList());
   }
 
   static VendorFeedback feedback(HttpResponse<byte[]> response) {

@@ -26,6 +26,7 @@ const ms = (duration) => Number(duration?.seconds ?? 0) * 1e3 + (duration?.nanos
 /** Returns the vendor's response and its body. The labels are `resource`, and any of `operation`, `endpoint`, `consumer` and `subject`. */
 async function call(request, labels) {
   const { permit, msLeft } = await acquire(request, labels);
+  if (!labels.operation && !labels.endpoint) labels = { ...labels, endpoint: endpoint(request) }; // Only for ReportFeedback, which has no path.
   let report = { outcome: "OUTCOME_TIMEOUT", unanswered: true };
   try {
     // A redirect would be a second call without a permit.
@@ -68,6 +69,13 @@ async function release({ permit_id, key }, report, labels) {
     // PERMIT_ENDED: the cluster has forgotten the call's labels, but its result still counts.
     await rpc("ReportFeedback", { ...labels, permit_id, key, outcome: report.outcome, feedback: report.feedback });
   }
+}
+
+/** Names a call much as the node does, such as `GET /v3/contacts/*`: without ids or secrets, and within 200 bytes. */
+function endpoint(request) {
+  const segments = new URL(request.url).pathname.split("/").filter(Boolean).slice(0, 7);
+  const names = segments.map((segment) => (/^([A-Za-z_.$:-]{1,24}|v[0-9.]{1,4})$/.test(segment) ? segment : "*"));
+  return `${request.method} /${names.join("/")}`;
 }
 
 /** grpc-js ignores the service config's health check and `waitForReady`, so its retries can end before an election does. */

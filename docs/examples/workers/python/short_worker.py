@@ -5,6 +5,7 @@ Usage, beside the directory proto: short_worker.py RESOURCE URL [OPERATION]. VEN
 
 import asyncio
 import os
+import re
 import sys
 import uuid
 from pathlib import Path
@@ -30,6 +31,8 @@ OPTIONS = [
 async def call(stub: PermitServiceStub, vendor: httpx.AsyncClient, request: httpx.Request, **labels: str) -> httpx.Response:
     """Returns the vendor's response. The labels are `resource`, and any of `operation`, `endpoint`, `consumer` and `subject`."""
     permit, seconds_left = await acquire(stub, request, labels)
+    if not labels.get("operation") and not labels.get("endpoint"):
+        labels["endpoint"] = endpoint(request)  # Only for ReportFeedback, which has no path.
     report = pb.ReleasePermitRequest(outcome=pb.OUTCOME_UNKNOWN, unanswered=True)
     try:
         response = await asyncio.wait_for(vendor.send(request), seconds_left)
@@ -80,6 +83,13 @@ async def release(stub: PermitServiceStub, permit: pb.GrantedPermit, report: pb.
             await stub.ReportFeedback(late, timeout=60)
     except grpc.RpcError as error:
         print(f"could not report the outcome: {error}", file=sys.stderr)
+
+
+def endpoint(request: httpx.Request) -> str:
+    """Names a call much as the node does, such as `GET /v3/contacts/*`: without ids or secrets, and within 200 bytes."""
+    segments = [segment for segment in request.url.raw_path.decode().split("?")[0].split("/") if segment]
+    names = [segment if re.fullmatch(r"[A-Za-z_.$:-]{1,24}|v[0-9.]{1,4}", segment) else "*" for segment in segments[:7]]
+    return f"{request.method} /{'/'.join(names)}"
 
 
 async def main(resource: str, url: str, operation: str = "") -> None:

@@ -5,6 +5,7 @@ Usage: worker.py RESOURCE URL [OPERATION]. TOLLGATE_NODES lists the nodes, and V
 
 import asyncio
 import os
+import re
 import sys
 import uuid
 from collections import deque
@@ -34,6 +35,8 @@ class Worker:
     async def call(self, resource, request, **labels):
         """Returns the vendor's response to one request. The labels are any of `operation`, `endpoint`, `consumer` and `subject`."""
         permit, granted_at = await self.acquire(resource, request, labels)
+        if not labels.get("operation") and not labels.get("endpoint"):
+            labels["endpoint"] = endpoint(request)  # Only for ReportFeedback, which has no path.
         call = asyncio.create_task(self.vendor.send(request))
         report = {"outcome": pb.OUTCOME_UNKNOWN}
         try:
@@ -157,6 +160,13 @@ class Worker:
                 if monotonic() + PAUSE_S >= deadline:
                     raise
             await asyncio.sleep(PAUSE_S)
+
+
+def endpoint(request):
+    """Names a call much as the node does, such as `GET /v3/contacts/*`: without ids or secrets, and within 200 bytes."""
+    segments = [segment for segment in request.url.raw_path.decode().split("?")[0].split("/") if segment]
+    names = [segment if re.fullmatch(r"[A-Za-z_.$:-]{1,24}|v[0-9.]{1,4}", segment) else "*" for segment in segments[:7]]
+    return f"{request.method} /{'/'.join(names)}"
 
 
 def feedback(response):
