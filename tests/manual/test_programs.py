@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import grpc
 import pytest
-from tollgate.v1 import permit_pb2, resource_pb2
+from tollgate.v1 import permit_pb2, permit_pb2_grpc, resource_pb2
 
 from fixtures.cluster import Cluster, until_answered
 from fixtures.limits import seconds
@@ -182,6 +182,31 @@ def test_a_worker_keeps_its_slot_only_if_the_vendor_may_still_be_working(cluster
     request = resource_pb2.GetResourceUsageRequest(name=resource)
     assert node.resources.GetResourceUsage(request, timeout=WAIT_S).held[0].HasField("free_in")
     assert "could not re" not in call.errors
+
+
+def test_the_node_worker_numbers_its_own_attempts():
+    requests = []
+
+    class Electing(permit_pb2_grpc.PermitServiceServicer):
+        def AcquirePermit(self, request, context):
+            requests.append(request)
+            if len(requests) < 3:
+                context.set_trailing_metadata([("grpc-retry-pushback-ms", "-1")])  # This ends gRPC's own retries.
+                context.abort(grpc.StatusCode.UNAVAILABLE, "no leader")
+            return permit_pb2.AcquirePermitResponse(denied={})
+
+    worker = sample("node")
+    server = grpc.server(ThreadPoolExecutor(1))
+    permit_pb2_grpc.add_PermitServiceServicer_to_server(Electing(), server)
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    try:
+        environment = os.environ | {"TOLLGATE_NODES": address, "VENDOR_TOKEN": "token"}
+        ended = subprocess.run([*worker, "any", f"http://{address}/"], cwd=ROOT, env=environment, capture_output=True, timeout=WAIT_S)
+    finally:
+        server.stop(None)
+    assert [request.attempt for request in requests] == [1, 2, 3], ended.stderr
+    assert len({request.request_id for request in requests}) == 1
 
 
 @pytest.fixture(scope="module", params=COMPLETE_WORKERS)

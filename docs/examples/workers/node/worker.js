@@ -48,7 +48,7 @@ async function call(request, labels) {
 async function acquire(request, labels) {
   const { pathname, search } = new URL(request.url);
   while (true) {
-    const ask = { ...labels, request_id: randomUUID(), max_wait: { seconds: 30 }, method: request.method, path: pathname + search };
+    const ask = { ...labels, request_id: randomUUID(), attempt: 1, max_wait: { seconds: 30 }, method: request.method, path: pathname + search };
     const sentAt = performance.now();
     const { granted: permit, denied } = await rpc("AcquirePermit", ask);
     if (denied) throw new Error(`no permit: ${JSON.stringify(denied)}`);
@@ -86,6 +86,7 @@ async function rpc(method, request) {
       return await promisify(stub[method]).call(stub, request, new grpc.Metadata({ waitForReady: true }), { deadline });
     } catch (error) {
       if (error.code !== grpc.status.UNAVAILABLE) throw error;
+      if (request.attempt) request.attempt += 1;
       await setTimeout(500);
     }
   }
