@@ -26,6 +26,7 @@ const ms = (duration) => Number(duration?.seconds ?? 0) * 1e3 + (duration?.nanos
 /** Returns the vendor's response and its body. The labels are `resource`, and any of `operation`, `endpoint`, `consumer` and `subject`. */
 async function call(request, labels) {
   const { permit, msLeft } = await acquire(request, labels);
+  if (!labels.operation && !labels.endpoint) labels = { ...labels, endpoint: endpoint(request) }; // Only for ReportFeedback, which has no path.
   let report = { outcome: "OUTCOME_TIMEOUT", unanswered: true };
   try {
     // A redirect would be a second call without a permit.
@@ -47,7 +48,7 @@ async function call(request, labels) {
 async function acquire(request, labels) {
   const { pathname, search } = new URL(request.url);
   while (true) {
-    const ask = { ...labels, request_id: randomUUID(), max_wait: { seconds: 30 }, method: request.method, path: pathname + search };
+    const ask = { ...labels, request_id: randomUUID(), attempt: 1, max_wait: { seconds: 30 }, method: request.method, path: pathname + search };
     const sentAt = performance.now();
     const { granted: permit, denied } = await rpc("AcquirePermit", ask);
     if (denied) throw new Error(`no permit: ${JSON.stringify(denied)}`);
@@ -70,6 +71,13 @@ async function release({ permit_id, key }, report, labels) {
   }
 }
 
+/** Names a call much as the node does, such as `GET /v3/contacts/*`: without ids or secrets, and within 200 bytes. */
+function endpoint(request) {
+  const segments = new URL(request.url).pathname.split("/").filter(Boolean).slice(0, 7);
+  const names = segments.map((segment) => (/^([A-Za-z_.$:-]{1,24}|v[0-9.]{1,4})$/.test(segment) ? segment : "*"));
+  return `${request.method} /${names.join("/")}`;
+}
+
 /** grpc-js ignores the service config's health check and `waitForReady`, so its retries can end before an election does. */
 async function rpc(method, request) {
   const deadline = Date.now() + 60_000;
@@ -78,6 +86,7 @@ async function rpc(method, request) {
       return await promisify(stub[method]).call(stub, request, new grpc.Metadata({ waitForReady: true }), { deadline });
     } catch (error) {
       if (error.code !== grpc.status.UNAVAILABLE) throw error;
+      if (request.attempt) request.attempt += 1;
       await setTimeout(500);
     }
   }
