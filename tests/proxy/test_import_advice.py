@@ -116,7 +116,8 @@ def test_the_advice_cancels_the_failed_trial_of_a_corrected_mapping(importer):
     importer.write("mail", *addresses(25))
     importer.run(1)
     importer.write("mail", *addresses(25)[1:])
-    [ids] = re.findall(r"calls cancel (.*)", importer.run(0, "--rename=mail=email"))
+    assert "calls cancel" not in importer.run(0, "--rename=mail=email", "--results=other.csv", path="/elsewhere")
+    [ids] = re.findall(r"calls cancel (.*)", importer.run(0, "--rename=mail=email", "--yes"))
     calls.command("cancel", *ids.split())
     assert calls.backlog("import/contacts")["failed"] == 1, "the row that has left the file"
 
@@ -127,3 +128,16 @@ def test_a_token_that_sees_only_its_team_is_not_told_that_no_calls_are_stored(ri
     reader = rig.token("reader", "--resource=**", "--allow=reading")
     assert "sees only the calls of its team" in calls.run("status", token=reader).stdout
     assert "no deferred calls are stored" in calls.run("status", "--consumer=other").stdout
+
+
+def test_a_leftover_row_is_no_trial_for_an_import_that_has_worked(importer):
+    calls = importer.start(definition=PATIENT + window("daily", 1, "24h")).calls
+    sent = []
+    calls.vendor.script = lambda call: (sent.append(json.loads(call.body)["email"]), call.answer())
+    importer.write("email", *addresses(2))
+    first = importer.spawn("--key=email", "-H", "Tollgate-Priority: high")
+    assert eventually(lambda: len(calls.vendor.calls) == 1 and calls.backlog("import/contacts")["succeeded"] == 1)
+    first.kill()
+    importer.write("email", *(email for email in addresses(32) if email not in sent))
+    importer.spawn("--key=email", "-H", "Tollgate-Priority: high", "--yes")
+    assert eventually(lambda: calls.backlog("import/contacts")["waiting"] == 31)

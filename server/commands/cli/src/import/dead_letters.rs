@@ -98,7 +98,8 @@ fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, Call
 }
 
 /// Pairs the calls of earlier trials with the present calls of their rows. A failed trial writes no results,
-/// and its mapping was wrong. So its call is recognised by having every cell that the row now sends.
+/// and its mapping was wrong. So its call is recognised by its method and path, and by having every cell that
+/// the row now sends.
 async fn calls_of_failed_trials(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<(CallId, CallId)>, Failure> {
     let mut pairs = Vec::new();
     if plan.count(Action::SentEarlier) > 0 {
@@ -127,10 +128,17 @@ async fn calls_of_failed_trials(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<(Cal
         let details: Details = rows.proxy.get(&format!("/{old}/details"), &[]).await?;
         let StoredBody::Text(body) = &details.request.body else { continue };
         let values = values_of(&call.path, body);
-        let row = first_rows.iter().find(|(cells, _)| cells.is_subset(&values));
-        pairs.extend(row.map(|(_, new)| (old, *new)));
+        let Some((_, new)) = first_rows.iter().find(|(cells, _)| cells.is_subset(&values)) else { continue };
+        let Summary { call: new_call, .. } = rows.proxy.get(&format!("/{new}/details"), &[]).await?;
+        if new_call.method == call.method && without_query(&new_call.path) == without_query(&call.path) {
+            pairs.push((old, *new));
+        }
     }
     Ok(pairs)
+}
+
+fn without_query(path: &str) -> &str {
+    path.split_once('?').map_or(path, |(path, _)| path)
 }
 
 /// The texts and numbers in a request's path, query and body. The body is JSON or a form.

@@ -48,11 +48,13 @@ impl Sender<'_> {
         if self.keeps_going || is_small || !is_untried {
             return Ok(ControlFlow::Continue(()));
         }
-
-        let mut chunk = Vec::new();
-        if earlier_rows == 0 {
-            chunk = next_chunk(&mut self.rows_to_send()?, TRIAL_ROWS)?;
+        // The rows that have succeeded may have left the file.
+        if earlier_rows > 0 && self.backlog_total(|backlog| backlog.succeeded).await? > 0 {
+            return Ok(ControlFlow::Continue(()));
         }
+
+        let mut chunk =
+            next_chunk(&mut self.rows_to_send()?, TRIAL_ROWS.saturating_sub(earlier_rows as usize))?;
         let mut has_tried_later_rows = false;
         loop {
             if !chunk.is_empty()
