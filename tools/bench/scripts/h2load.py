@@ -7,18 +7,18 @@ import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http.client import HTTPConnection
 
 from cluster import Cluster
 from harness import InvalidRun, run, stopping
+from load import MULTIPLEXED, Shape
 
 PROGRAM = shutil.which(os.environ.get("H2LOAD", "h2load"))
 MISSING = "h2load is not installed (Debian: nghttp2-client)"
-CONNECTIONS = 4
-IN_FLIGHT = 256
 
 ACQUIRE = "/tollgate.v1.PermitService/AcquirePermit"
+ACQUIRE_BATCH = "/tollgate.v1.PermitService/AcquirePermits"
 RESOURCE = "bench-h2load"
 DEFINITION = f"""
 [[resource]]
@@ -46,14 +46,22 @@ class Method:
     def load(self) -> float:
         """Calls the method for one second. Returns the number of calls."""
         before = self.count() if self.count else 0
-        with tempfile.NamedTemporaryFile(buffering=0) as body:
-            body.write(b"\0" + with_length(self.request))
-            headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
-            concurrency = ["-c", CONNECTIONS, "-m", IN_FLIGHT // CONNECTIONS]
-            calls = succeeded(run(PROGRAM, *concurrency, "-D", 1, "-d", body.name, *headers, f"http://{self.address}{self.path}"))
+        calls = succeeded(self._run(MULTIPLEXED, "-D", 1))
         if self.count and (counted := self.count() - before) < calls:
             raise InvalidRun(f"{self.path} answered {calls} calls, but granted or wrote only {counted:.0f}")
         return calls
+
+    def send(self, shape: Shape, calls: int) -> float:
+        """Sends this many calls, and returns the seconds that they took. The request must hold the calls of one message."""
+        output = self._run(shape, "-n", calls // shape.calls_per_message, "--connection-inactivity-timeout=60")
+        return elapsed_seconds(output)
+
+    def _run(self, shape: Shape, *arguments: object) -> str:
+        with tempfile.NamedTemporaryFile(buffering=0) as body:
+            body.write(b"\0" + with_length(self.request))
+            headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
+            concurrency = ["-c", shape.connections, "-m", shape.messages_per_connection]
+            return run(PROGRAM, *concurrency, *arguments, "-d", body.name, *headers, f"http://{self.address}{self.path}")
 
 
 def succeeded(output: str) -> int:
@@ -64,12 +72,26 @@ def succeeded(output: str) -> int:
     return int(found[1])
 
 
+def elapsed_seconds(output: str) -> float:
+    """The length of a run. h2load prints its rate with more digits than its time."""
+    requests = succeeded(output)
+    found = re.search(r"finished in \S+, ([\d.]+) req/s", output)
+    if not found:
+        raise InvalidRun(f"h2load reports no rate: {output}")
+    return requests / float(found[1])
+
+
 def acquire_permit(cluster: Cluster) -> Method:
     """`AcquirePermit` on the leader, for a token bucket that never runs out."""
     cluster.apply(DEFINITION)
     leader = cluster.leader()
     grants = f'tollgate_grants_total{{resource="{RESOURCE}"}}'
     return Method(leader.client, ACQUIRE, field(1, RESOURCE.encode()), lambda: metric(leader.http, grants))
+
+
+def in_batches(acquire: Method, calls: int) -> Method:
+    """`AcquirePermits` with this many copies of an `AcquirePermit` request. The server decides each copy separately."""
+    return replace(acquire, path=ACQUIRE_BATCH, request=field(1, acquire.request) * calls)
 
 
 @contextmanager

@@ -3,14 +3,16 @@
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from cluster import Build, Cluster
 from gubernator import DAY_MS, KEY, start_members
-from h2load import CONNECTIONS, IN_FLIGHT, Method, acquire_permit, field, metric
+from h2load import Method, acquire_permit, field, in_batches, metric
 from harness import InvalidRun, free_address, free_port, serving
 from install import PEERS, find, from_conda_forge, throttlecrab_from_crates_io
+from load import Load, Shape
 from valkey import FSYNC, TOKEN_BUCKET, Valkey, start_with_replicas
 
 T = TypeVar("T")
@@ -18,24 +20,24 @@ T = TypeVar("T")
 # The capacity of each bucket, and its refill per second: more than any run can use.
 AMPLE = 1_000_000_000
 
-PIPELINE = IN_FLIGHT // CONNECTIONS
-
 
 class System(NamedTuple):
     description: str
     pid: int
     """The process that receives the calls."""
-    load: Callable[[], tuple[float, float]]
-    """Loads the system for about a second. Returns the number of calls and the seconds that they took."""
+    load: Load
 
 
-def tollgate(stack: ExitStack, build: Build, nodes: int) -> System:
+def tollgate(stack: ExitStack, build: Build, nodes: int, shape: Shape) -> System:
     cluster = stack.enter_context(Cluster(build, nodes=nodes))
     method = acquire_permit(cluster)
-    return System("quorum and fsync" if nodes > 1 else "fsync", cluster.leader().process.pid, lambda: (method.load(), 1))
+    if shape.calls_per_message > 1:
+        method = in_batches(method, shape.calls_per_message)
+    durability = "quorum and fsync" if nodes > 1 else "fsync"
+    return System(f"`{method.path.split('/')[-1]}`, {durability}", cluster.leader().process.pid, grpc_load(method, shape))
 
 
-def throttlecrab(stack: ExitStack, _directory: Path) -> System:
+def throttlecrab(stack: ExitStack, _directory: Path, shape: Shape) -> System:
     program = find("throttlecrab-server", throttlecrab_from_crates_io)
     grpc, http = free_port(), free_port()
     listen = ["--grpc", "--grpc-host=127.0.0.1", f"--grpc-port={grpc}", "--http", "--http-host=127.0.0.1", f"--http-port={http}"]
@@ -48,41 +50,38 @@ def throttlecrab(stack: ExitStack, _directory: Path) -> System:
     # Key, burst, count per period, period in seconds, quantity. It refills at most one token a nanosecond.
     request = field(1, b"bench") + field(2, AMPLE) + field(3, AMPLE) + field(4, 1) + field(5, 1)
     method = Method(f"127.0.0.1:{grpc}", "/throttlecrab.RateLimiter/Throttle", request, allowed)
-    return System("memory only", pid, lambda: (method.load(), 1))
+    return System("memory only", pid, grpc_load(method, shape))
 
 
-def redis(stack: ExitStack, directory: Path) -> System:
+def redis(stack: ExitStack, directory: Path, shape: Shape) -> System:
     server = stack.enter_context(Valkey(directory, *FSYNC, product="redis"))
-    load = pipelined(server, "-P", PIPELINE, *bucket_command(server))
-    return System("a Lua token bucket, `appendfsync always`, pipelined", server.process.pid, load)
+    bucket = bucket_command(server)
+
+    def send(calls: int) -> float:
+        return server.benchmark(shape.connections, calls, "-P", shape.calls_per_message, *bucket)
+
+    return System(f"{server.version()}, a Lua token bucket, `appendfsync always`", server.process.pid, Load(send, server.grants))
 
 
-def valkey(stack: ExitStack, directory: Path) -> System:
+def valkey(stack: ExitStack, directory: Path, shape: Shape) -> System:
     primary, *_ = start_with_replicas(stack, directory)
     # `WAITAOF 1 1` returns when the primary and one replica have synced the connection's writes.
-    load = pipelined(primary, "--", PIPELINE, *bucket_command(primary), ";", "WAITAOF", 1, 1, 0)
-    description = f"a Lua token bucket, `appendfsync always`, `WAITAOF 1 1` after {PIPELINE} pipelined calls"
-    return System(description, primary.process.pid, load)
+    # It is sent together with the calls, so that a message takes one round trip, as it does with Tollgate.
+    message = [shape.calls_per_message, *bucket_command(primary), ";", "WAITAOF", 1, 1, 0]
+
+    def send(calls: int) -> float:
+        waits = calls // shape.calls_per_message
+        return primary.benchmark(shape.connections, calls + waits, "--", *message)
+
+    description = f"{primary.version()}, a Lua token bucket, `appendfsync always`, `WAITAOF 1 1` in each message"
+    return System(description, primary.process.pid, Load(send, primary.grants))
 
 
 def bucket_command(server: Valkey) -> list[object]:
     return ["EVALSHA", server.call("SCRIPT", "LOAD", TOKEN_BUCKET), 1, "bench", AMPLE, AMPLE]
 
 
-def pipelined(server: Valkey, *arguments: object) -> Callable[[], tuple[float, float]]:
-    """redis-benchmark takes a number of commands, not a duration. So each load sends as many as the last one did in a second."""
-    rate = 10_000.0
-
-    def load() -> tuple[float, float]:
-        nonlocal rate
-        grants, seconds = server.benchmark(IN_FLIGHT * (int(rate) // IN_FLIGHT + 1), *arguments)
-        rate = grants / seconds
-        return grants, seconds
-
-    return load
-
-
-def gubernator(stack: ExitStack, directory: Path) -> System:
+def gubernator(stack: ExitStack, directory: Path, shape: Shape) -> System:
     # Only a forwarded decision names the owner.
     members = start_members(stack, directory)
     owner = next(member for member in members if "owner" not in member.take(0, AMPLE)["metadata"])
@@ -93,10 +92,10 @@ def gubernator(stack: ExitStack, directory: Path) -> System:
         return AMPLE - int(owner.take(0, AMPLE)["remaining"])
 
     method = Method(owner.grpc, "/pb.gubernator.V1/GetRateLimits", request, granted)
-    return System("memory only, all calls to the key's owner", owner.process.pid, lambda: (method.load(), 1))
+    return System("memory only, all calls to the key's owner", owner.process.pid, grpc_load(method, shape))
 
 
-def etcd(stack: ExitStack, directory: Path) -> System:
+def etcd(stack: ExitStack, directory: Path, shape: Shape) -> System:
     program = find("etcd", from_conda_forge("etcd"))
     addresses = [free_address() for _ in range(6)]
     clients, peers = addresses[:3], addresses[3:]
@@ -118,7 +117,12 @@ def etcd(stack: ExitStack, directory: Path) -> System:
     leader = when_ready(find_leader)
     request = field(1, b"bench") + field(2, bytes(16))
     method = Method(leader, "/etcdserverpb.KV/Put", request, lambda: metric(leader, "etcd_mvcc_put_total"))
-    return System("quorum and fsync, a plain `Put`", pids[leader], lambda: (method.load(), 1))
+    return System("quorum and fsync, a plain `Put`", pids[leader], grpc_load(method, shape))
+
+
+def grpc_load(method: Method, shape: Shape) -> Load:
+    assert method.count
+    return Load(partial(method.send, shape), method.count)
 
 
 def start(stack: ExitStack, program: Path, *arguments: object) -> int:

@@ -1,6 +1,8 @@
 """Tests that invalid runs do not count, and that the scripts still fit the server that TOLLGATE names."""
 
+import os
 import re
+import shutil
 import sys
 from functools import partial
 from pathlib import Path
@@ -8,13 +10,17 @@ from pathlib import Path
 import pytest
 
 import crash
-from cluster import Build, valid_sides
+import h2load
+import peers
+from cluster import Build, Cluster, valid_sides
 from cores import Cost
 from figures import Ratio
-from h2load import succeeded
+from h2load import elapsed_seconds, succeeded
 from harness import InvalidRun, Server, binary, free_port, run
+from load import BATCHED, IN_FLIGHT, Load
 
 H2LOAD = """\
+finished in 500.00ms, 2568.00 req/s, 1.10MB/s
 requests: 1284 total, 1292 started, 1284 done, 1284 succeeded, 0 failed, 0 errored, 0 timeout
 status codes: 1284 2xx, 0 3xx, 0 4xx, 0 5xx
 """
@@ -28,6 +34,40 @@ def test_an_h2load_run_with_failures_is_invalid(good: str, bad: str) -> None:
     assert succeeded(H2LOAD) == 1284
     with pytest.raises(InvalidRun):
         succeeded(H2LOAD.replace(good, bad))
+
+
+def test_an_h2load_run_lasts_as_long_as_its_rate_says() -> None:
+    assert elapsed_seconds(H2LOAD) == 0.5
+    with pytest.raises(InvalidRun, match="no rate"):
+        elapsed_seconds(H2LOAD.replace("req/s", ""))
+
+
+def test_each_comparison_has_the_same_calls_in_flight() -> None:
+    for _, shape, _ in peers.COMPARISONS:
+        assert shape.connections * shape.messages_per_connection * shape.calls_per_message == IN_FLIGHT
+
+
+def test_a_load_sends_as_many_calls_as_the_last_second_had() -> None:
+    sent: list[int] = []
+
+    def send(calls: int) -> float:
+        sent.append(calls)
+        return calls / 1000
+
+    load = Load(send, lambda: sum(sent), rate=1)
+    assert [load.run(), load.run()] == [(256, 0.256), (1024, 1.024)]
+
+
+@pytest.mark.parametrize("granted", [0, IN_FLIGHT - 1, IN_FLIGHT + 1])
+def test_a_load_is_invalid_unless_each_call_is_granted_once(granted: int) -> None:
+    counts = iter([7, 7 + granted])
+    with pytest.raises(InvalidRun, match=f"256 calls were sent, but {granted} were granted"):
+        Load(lambda _: 1, lambda: next(counts), rate=IN_FLIGHT).run()
+
+
+def test_a_saturated_load_generator_is_marked() -> None:
+    assert peers.describe_generator(0.3) == "30 %"
+    assert "bottleneck" in peers.describe_generator(0.95)
 
 
 def test_a_report_with_errors_or_a_leader_change_is_invalid() -> None:
@@ -64,6 +104,25 @@ def test_more_cores_help_until_a_serial_thread_is_saturated() -> None:
 def test_the_benchmark_runs_against_real_nodes(arguments: list[str], row: str, tmp_path: Path) -> None:
     output = run(sys.executable, Path(__file__).with_name("bench.py"), "--rounds=1", f"--data-dir={tmp_path}", *arguments)
     assert re.search(row, output), output
+
+
+def test_each_call_of_a_batch_counts_as_a_grant(tmp_path: Path) -> None:
+    with Cluster(Build(binary(), tmp_path, free_port(count=3)), nodes=1) as cluster:
+        batch = h2load.in_batches(h2load.acquire_permit(cluster), BATCHED.calls_per_message)
+        h2load.http(batch.address, batch.path, batch.request)
+        assert batch.count
+        assert batch.count() == 64
+
+
+@pytest.mark.skipif(not h2load.PROGRAM, reason=h2load.MISSING)
+@pytest.mark.skipif(not shutil.which(os.environ.get("VALKEY_SERVER", "valkey-server")), reason="Valkey is not installed")
+def test_valkey_is_compared_both_ways(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    build = Build(binary(), tmp_path, free_port(count=30))
+    for comparison in peers.COMPARISONS:
+        if "Valkey" in comparison.peers:
+            peers.compare_throughput(build, comparison, rounds=1)
+    output = capsys.readouterr().out
+    assert re.findall(r"\| 3 \| (\d+) a message.*\| Valkey \|.*\| [\d,]+ \| \*\*\d", output) == ["1", "64"], output
 
 
 def test_killed_nodes_grant_the_quota_once(tmp_path: Path) -> None:

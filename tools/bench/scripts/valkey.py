@@ -5,8 +5,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import mkdtemp
 
-from h2load import CONNECTIONS
-from harness import InvalidRun, Server, accepts, free_port, run
+from harness import Server, accepts, free_port, run
 from install import find, from_conda_forge
 
 APPEND_ONLY = ("--appendonly", "yes")
@@ -44,17 +43,16 @@ class Valkey(Server):
     def call(self, *command: object) -> str:
         return run(self._cli, "-p", self.port, *command).strip()
 
-    def benchmark(self, commands: int, *arguments: object) -> tuple[int, float]:
-        """Sends this many commands. Returns the number of grants, and the seconds that they took."""
-        before = self._grants()
-        # WAITAOF would wait for ever if the replicas had gone.
-        output = run("timeout", 60, self._benchmark, "-p", self.port, "-c", CONNECTIONS, "-n", commands, "--csv", *arguments)
-        grants = self._grants() - before
-        if not grants:
-            raise InvalidRun(f"{self.log.stem} granted nothing")
-        return grants, commands / float(output.splitlines()[-1].split(",")[1].strip('"'))
+    def version(self) -> str:
+        return run(self.command[0], "--version").split("v=")[1].split()[0]
 
-    def _grants(self) -> int:
+    def benchmark(self, connections: int, commands: int, *arguments: object) -> float:
+        """Sends this many commands, and returns the seconds that they took."""
+        # WAITAOF would wait for ever if the replicas had gone.
+        output = run("timeout", 60, self._benchmark, "-p", self.port, "-c", connections, "-n", commands, "--csv", *arguments)
+        return commands / float(output.splitlines()[-1].split(",")[1].strip('"'))
+
+    def grants(self) -> int:
         """The script calls HSET only for a grant."""
         found = re.search(r"cmdstat_hset:calls=(\d+)", self.call("INFO", "commandstats"))
         return int(found[1]) if found else 0
