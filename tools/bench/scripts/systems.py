@@ -65,15 +65,18 @@ def redis(stack: ExitStack, directory: Path, shape: Shape) -> System:
 
 def valkey(stack: ExitStack, directory: Path, shape: Shape) -> System:
     primary, *_ = start_with_replicas(stack, directory)
-    # `WAITAOF 1 1` returns when the primary and one replica have synced the connection's writes.
-    # It is sent together with the calls, so that a message takes one round trip, as it does with Tollgate.
-    message = [shape.calls_per_message, *bucket_command(primary), ";", "WAITAOF", 1, 1, 0]
+    # `WAITAOF 1 1` returns when the primary and one replica have synced the connection's writes. Alone, it can stall for up
+    # to a second: a replica that reads a write together with the request for its offset answers before it syncs, and reports
+    # again only once a second. After `WAIT`, the replica has synced, and `WAITAOF` asks it again.
+    waits = [";", "WAIT", 1, 0, ";", "WAITAOF", 1, 1, 0]
+    # The waits are sent together with the calls, so that a message takes one round trip, as it does with Tollgate.
+    message = [shape.calls_per_message, *bucket_command(primary), *waits]
 
     def send(calls: int) -> float:
-        waits = calls // shape.calls_per_message
-        return primary.benchmark(shape.connections, calls + waits, "--", *message)
+        messages = calls // shape.calls_per_message
+        return primary.benchmark(shape.connections, calls + messages * waits.count(";"), "--", *message)
 
-    description = f"{primary.version()}, a Lua token bucket, `appendfsync always`, `WAITAOF 1 1` in each message"
+    description = f"{primary.version()}, a Lua token bucket, `appendfsync always`, `WAIT 1` and `WAITAOF 1 1` in each message"
     return System(description, primary.process.pid, Load(send, primary.grants))
 
 
