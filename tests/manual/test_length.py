@@ -15,7 +15,7 @@ WORDS_MAX = {
     "Run the cluster": 14_100,
     "Reference of the cluster": 14_200,
     "The proxy": 14_500,
-    "Deferred calls and imports": 5_100,
+    "Deferred calls and imports": 5_200,
     "For contributors": 7_600,
 }
 
