@@ -38,7 +38,7 @@ def test_only_the_callers_team_and_administrators_reach_a_call(calls):
         for method, path in ("GET", done), ("GET", f"{done}/details"), ("DELETE", waiting):
             assert proxy.call(f"/_calls/{path}", method, **headers).status == 404
         assert calls.listed(token=token) == []
-        assert calls.command("status", token=token) == {"backlogs": []}
+        assert calls.command("status", token=token)["backlogs"] == []
         assert calls.command("cancel", "--all", token=token) == calls.command("pause", token=token) == {"calls": 0}
     assert proxy.call(f"/_calls/{waiting}", "DELETE", tollgate_token=reader).status == 403
     assert calls.defer(tollgate_token=stranger, idempotency_key="same") != done

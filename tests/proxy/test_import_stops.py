@@ -80,6 +80,7 @@ def test_complete_results_leave_no_backup_of_a_named_file(importer: Importer, is
     if is_backup_edited:
         importer.write("email", "edited@x", name="found.earlier.csv")
     importer.calls.rig.cluster.define(importer.calls.rig.resource, PATIENT + window("daily", 100, "24h"))
+    importer.calls.command("resume")
     ends_with(0, process)
     assert states(importer, "found.csv") == {"succeeded": 5}
     assert backup.exists() == is_backup_edited

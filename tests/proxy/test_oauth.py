@@ -162,6 +162,8 @@ def test_calls_fail_with_invalid_grant_until_the_refresh_token_is_replaced(rig, 
     assert b"invalid_grant" in answer.body
     assert b"invalid_grant" in proxy.watch("/healthz").body
     assert b"refresh-0" not in answer.body + proxy.log.read_bytes()
+    # The proxy soon tries the old token once more, which would revoke the repaired grant again.
+    assert eventually(lambda: proxy.call().status == 503 and len(authority.requests) >= 2)
     with authority.lock:
         authority.issued, authority.outage = 7, None
         rig.secret("refresh", "refresh-7")

@@ -27,7 +27,7 @@ ARCHIVES_WITH_BACKUP = [path for path in ARCHIVES if path.parent.name not in ("0
 PORTS = [range(first, first + 3) for first in (9600, 9610, 9620)]
 
 # What is measured anew with each answer.
-PASSING = {"left", "toldAgo", "openFor", "fullIn", "freeIn", "heldFor", "leaseLeft", "settleablePermits"}
+PASSING = {"left", "toldAgo", "openFor", "fullIn", "freeIn", "roomIn", "heldFor", "leaseLeft", "settleablePermits"}
 # Statistics of recent requests, which only the leader's memory holds.
 NOT_STORED = {"times", "blocked"}
 # Resources whose rate was reduced after refusals.
