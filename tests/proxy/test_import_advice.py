@@ -141,3 +141,21 @@ def test_a_leftover_row_is_no_trial_for_an_import_that_has_worked(importer):
     importer.write("email", *(email for email in addresses(32) if email not in sent))
     importer.spawn("--key=email", "-H", "Tollgate-Priority: high", "--yes")
     assert eventually(lambda: calls.backlog("import/contacts")["waiting"] == 31)
+
+
+def test_the_waiting_rows_of_another_import_are_no_trial(importer):
+    calls = importer.start(definition=PATIENT + schedule(7, 13) + ROOMY).calls
+    importer.write("email", *addresses(25), name="batch.csv")
+    importer.spawn("--keep-going", file="batch.csv")
+    assert eventually(lambda: b'"waiting":25' in calls.proxy.call("/_calls/backlogs").body)
+    importer.write("email", *addresses(55))
+    importer.spawn("--yes")
+    assert eventually(lambda: b'"waiting":30' in calls.proxy.call("/_calls/backlogs").body)
+
+
+def test_another_update_of_the_same_records_cancels_no_dead_letter(importer):
+    calls, path = importer.start(definition=PATIENT + ROOMY).calls, "/people/{id}"
+    calls.vendor.script = lambda call: call.answer(b"{}", 400 if b"wrong" in call.body else 200)
+    importer.write("id,phone", "1,123", "2,wrong")
+    importer.run(1, "-XPATCH", "--results=phones.csv", path=path)
+    assert "calls cancel" not in importer.run(0, "-XPATCH", '--body={"tag": "spring"}', "--results=tags.csv", path=path)

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
-use tollgate_import::{FailedRow, ListedState};
+use tollgate_import::{FailedRow, ListedState, Row};
 use tollgate_proxy_api::calls::{CallState, Details, StoredBody, Summary};
 use tollgate_store::CallId;
 
@@ -98,8 +98,8 @@ fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, Call
 }
 
 /// Pairs the calls of earlier trials with the present calls of their rows. A failed trial writes no results,
-/// and its mapping was wrong. So its call is recognised by its method and path, and by having every cell that
-/// the row now sends.
+/// and its mapping was wrong. So its call is recognised by its method and path, and by having exactly the
+/// cells that the row now sends.
 async fn calls_of_failed_trials(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<(CallId, CallId)>, Failure> {
     let mut pairs = Vec::new();
     if plan.count(Action::SentEarlier) > 0 {
@@ -107,13 +107,11 @@ async fn calls_of_failed_trials(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<(Cal
     }
     let mut first_rows = Vec::new();
     for keyed in next_chunk(&mut rows.keyed()?, TRIAL_ROWS)? {
-        let sent = values_of(&keyed.request.path, &keyed.request.body);
-        let cells = keyed.row.texts().map(str::to_owned);
-        let sent_cells: BTreeSet<_> = cells.filter(|cell| sent.contains(cell)).collect();
+        let sent_cells = cells_among(&keyed.row, &values_of(&keyed.request.path, &keyed.request.body));
         if let Some(new) = plan.entries[keyed.index].call
             && !sent_cells.is_empty()
         {
-            first_rows.push((sent_cells, new));
+            first_rows.push((keyed.row, sent_cells, new));
         }
     }
 
@@ -128,13 +126,20 @@ async fn calls_of_failed_trials(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<(Cal
         let details: Details = rows.proxy.get(&format!("/{old}/details"), &[]).await?;
         let StoredBody::Text(body) = &details.request.body else { continue };
         let values = values_of(&call.path, body);
-        let Some((_, new)) = first_rows.iter().find(|(cells, _)| cells.is_subset(&values)) else { continue };
+        let Some((_, _, new)) = first_rows.iter().find(|(row, cells, _)| cells_among(row, &values) == *cells)
+        else {
+            continue;
+        };
         let Summary { call: new_call, .. } = rows.proxy.get(&format!("/{new}/details"), &[]).await?;
         if new_call.method == call.method && without_query(&new_call.path) == without_query(&call.path) {
             pairs.push((old, *new));
         }
     }
     Ok(pairs)
+}
+
+fn cells_among(row: &Row, values: &BTreeSet<String>) -> BTreeSet<String> {
+    row.texts().filter(|cell| values.contains(*cell)).map(str::to_owned).collect()
 }
 
 fn without_query(path: &str) -> &str {

@@ -48,8 +48,10 @@ impl Sender<'_> {
         if self.keeps_going || is_small || !is_untried {
             return Ok(ControlFlow::Continue(()));
         }
-        // The rows that have succeeded may have left the file.
-        if earlier_rows > 0 && self.backlog_total(|backlog| backlog.succeeded).await? > 0 {
+        // Waiting rows are no trial if they belong to another import, or if rows that have left the file have
+        // succeeded.
+        let shares_rows = self.plan.imports.iter().any(|import| *import != self.rows.label.import);
+        if earlier_rows > 0 && (shares_rows || self.backlog_total(|backlog| backlog.succeeded).await? > 0) {
             return Ok(ControlFlow::Continue(()));
         }
 
