@@ -153,9 +153,10 @@ def test_the_waiting_rows_of_another_import_are_no_trial(importer):
     assert eventually(lambda: b'"waiting":30' in calls.proxy.call("/_calls/backlogs").body)
 
 
-def test_another_update_of_the_same_records_cancels_no_dead_letter(importer):
+@pytest.mark.parametrize("results", ["phones.csv", "contacts.results.csv"])
+def test_another_update_of_the_same_records_cancels_no_dead_letter(importer, results):
     calls, path = importer.start(definition=PATIENT + ROOMY).calls, "/people/{id}"
     calls.vendor.script = lambda call: call.answer(b"{}", 400 if b"wrong" in call.body else 200)
     importer.write("id,phone", "1,123", "2,wrong")
-    importer.run(1, "-XPATCH", "--results=phones.csv", path=path)
+    importer.run(1, "-XPATCH", f"--results={results}", path=path)
     assert "calls cancel" not in importer.run(0, "-XPATCH", '--body={"tag": "spring"}', "--results=tags.csv", path=path)

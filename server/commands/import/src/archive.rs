@@ -122,7 +122,11 @@ impl Archive {
                 matches!(listed_result.state, ListedState::Succeeded | ListedState::Unknown);
             if !may_be_performed {
                 let has_failed = ResultCells::of(sheet, &row).get("state").as_deref() == Some("\"failed\"");
-                if has_failed && let Some(call) = listed_result.call {
+                // With another query or body, the same row may be an unrelated write.
+                if has_failed
+                    && !listed_result.is_other_variant
+                    && let Some(call) = listed_result.call
+                {
                     let request = request.as_ref().map(Request::digest);
                     self.failed_rows.push(FailedRow {
                         call,

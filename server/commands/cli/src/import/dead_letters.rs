@@ -81,7 +81,10 @@ fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, Call
         let entry = &plan.entries[keyed.index];
         let (Action::SentNow | Action::SentEarlier, Some(new)) = (entry.action, entry.call) else { continue };
         let mut old_calls = calls_by_request.remove(&Some(keyed.request.digest())).unwrap_or_default();
-        if let Some(listed) = keyed.listed_result.filter(|listed| listed.state == ListedState::NotPerformed) {
+        if let Some(listed) = keyed
+            .listed_result
+            .filter(|listed| listed.state == ListedState::NotPerformed && !listed.is_other_variant)
+        {
             old_calls.extend(parse_call_id(&listed.call));
         }
         if old_calls.is_empty() && is_same_list && entry.action == Action::SentNow {
