@@ -5,7 +5,7 @@
 
 use tokio::time::Instant;
 
-/// What one queue has seen of its vendor.
+/// The timeouts and the last success that one queue has seen at its vendor.
 #[derive(Clone, Copy)]
 pub struct Evidence {
     /// When its calls began to fail, if they still time out.

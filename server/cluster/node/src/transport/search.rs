@@ -31,7 +31,7 @@ impl ConfiguredAddresses {
     }
 }
 
-/// What this node knows about a peer's address.
+/// The listed address of a peer, and the state of the search for it.
 #[derive(Clone, Debug)]
 pub(super) struct Location {
     /// The peer's address in the member list.

@@ -13,7 +13,7 @@ fn spent(full_in: i64, used_by_others: u64, is_held: bool) -> GetResourceUsageRe
             used_by_others,
             full_in: secs(full_in),
             room_in: secs(300),
-            held_for: secs(300).filter(|_| is_held),
+            held_for: if is_held { secs(300) } else { None },
             ..CounterFigures::default()
         };
     })
