@@ -67,13 +67,22 @@ def test_the_url_of_a_resumable_upload_leads_to_the_proxy(rig):
 
 
 def test_geminis_python_sdk_uploads_a_file_although_the_proxy_requires_tokens(rig):
-    proxy, path = rig.start(ROOMY, "", "--require-tokens"), "/upload/v1beta/files?upload_id=7"
+    credential = f'credential = [{{ file = "{rig.secret("key", "s3cret-key")}" }}]'
+    proxy, path = rig.start(ROOMY, credential, "--require-tokens"), "/upload/v1beta/files?upload_id=7"
     token = rig.token("app", f"--resource={rig.resource}")
     headers = {"X-Goog-Upload-URL": rig.vendor.origin + path, "X-Goog-Upload-Status": "final"}
     rig.vendor.script = lambda call: call.answer(b'{"file": {"name": "files/a"}}', 200, headers)
     base_url = f"http://{proxy.address}{proxy.prefix}"
-    client = genai.Client(api_key="key", http_options={"base_url": base_url, "headers": {"Tollgate-Token": token}})
-    assert client.files.upload(file=io.BytesIO(b"hello"), config={"mime_type": "text/plain"}).name == "files/a"
 
-    javascript = {"tollgate_token": token, "x_goog_api_client": "google-genai-sdk/1.30.0 gl-node/v22.21.0"}
+    for key, options in [
+        (token, {}),
+        ("key", {"client_args": {"headers": {"Tollgate-Token": token}}}),
+        ("key", {"headers": {"Tollgate-Token": token, "Tollgate-Keep": "links"}}),
+    ]:
+        client = genai.Client(api_key=key, http_options={"base_url": base_url, **options})
+        assert client.files.upload(file=io.BytesIO(b"hello"), config={"mime_type": "text/plain"}).name == "files/a"
+    assert len(rig.vendor.calls) == 6
+    assert not any(token in str(headers) for _, _, headers in rig.vendor.calls)
+
+    javascript = {"x_goog_api_key": token, "x_goog_api_client": "google-genai-sdk/1.30.0 gl-node/v22.21.0"}
     assert proxy.call("/upload/v1beta/files", "POST", **javascript).headers["x-goog-upload-url"] == base_url + path

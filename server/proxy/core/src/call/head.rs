@@ -26,6 +26,8 @@ pub struct Head {
     /// Whether the caller has sent `Tollgate-Keep: links`, so that links in the response are not rewritten to
     /// lead to the proxy.
     pub(crate) keeps_links: bool,
+    /// Whether the proxy would admit the bytes that the caller sends to an upload URL.
+    pub(crate) can_upload_at_proxy: bool,
     /// The caller's Tollgate token, if it has sent one.
     pub bearer: Option<Bearer>,
     /// Whether the call is being stored, or comes from the store.
@@ -58,6 +60,7 @@ impl Head {
             base_url: root + &parts.uri.path()[..base.length],
             is_dedicated: base.is_dedicated,
             keeps_links: read_keep_header(upstream, &parts.headers)?,
+            can_upload_at_proxy: true,
             bearer,
             is_deferred: !wait.has_caller(),
             is_sdk_retry: non_empty_header(&parts.headers, "x-stainless-retry-count")

@@ -13,7 +13,7 @@ mod model;
 
 use std::sync::Arc;
 
-use http::{Request, request::Parts};
+use http::{HeaderMap, Request, request::Parts};
 use tokio::time::Instant;
 use tollgate_model::FailureCause;
 use tollgate_vendors::route::Match;
@@ -21,7 +21,7 @@ use tollgate_vendors::route::Match;
 use crate::{
     call::{AdmittedRequest, BackgroundWait, BasePath, Head, Upload, Wait},
     config::Selection,
-    parts::{body::Body, leaks, proxy_error::ProxyError},
+    parts::{body::Body, headers::text, leaks, proxy_error::ProxyError},
     state::{
         access::{Action, Bearer},
         definition::{Definition, LiveDefinition},
@@ -43,13 +43,42 @@ pub async fn admit(
     let upstream = &instances.upstream;
     // The base path is the part of the URL's path before the vendor's own path. It may name a tenant.
     let base = BasePath::read(upstream, is_dedicated, &mut parts)?;
-    let mut wait = Wait::begin(upstream, &parts, arrived, background)?;
+    let wait = Wait::begin(upstream, &parts, arrived, background)?;
+    let can_upload_at_proxy =
+        !(upstream.context.settings.require_tokens && uploads_without_token(&parts.headers));
 
     // Remove the caller's Tollgate token from the request, so that the vendor never sees it.
     let secret = leaks::take_token(&mut parts)?;
-    if upstream.selector.by_model {
-        return Box::pin(admit_by_model(&instances, parts, body, &base, secret, wait)).await;
-    }
+    let mut admitted = if upstream.selector.by_model {
+        Box::pin(admit_by_model(&instances, parts, body, &base, secret, wait)).await?
+    } else {
+        admit_by_path(&instances, parts, body, &base, secret, wait).await?
+    };
+    admitted.head.can_upload_at_proxy = can_upload_at_proxy;
+    Ok(admitted)
+}
+
+/// Whether the caller is Gemini's Python SDK, and has no `Tollgate-Token`. That SDK sends an upload's bytes
+/// without its API key (google-genai 3.12.0, read in January 2027). A `Tollgate-Token` may be a header of its
+/// HTTP client, which would then take the token to the vendor's upload URL.
+fn uploads_without_token(headers: &HeaderMap) -> bool {
+    let is_python_sdk = ["x-goog-api-client", "user-agent"].into_iter().any(|name| {
+        text(headers, name)
+            .is_some_and(|client| client.contains("google-genai-sdk/") && client.contains("gl-python/"))
+    });
+    is_python_sdk && !headers.contains_key("tollgate-token")
+}
+
+/// Admits a call whose base path selects the instance.
+async fn admit_by_path(
+    instances: &Instances,
+    mut parts: Parts,
+    body: Body,
+    base: &BasePath,
+    secret: Option<String>,
+    mut wait: Wait,
+) -> Result<AdmittedRequest, ProxyError> {
+    let upstream = &instances.upstream;
     let selection = Selection { tenant: base.tenant.as_deref(), family: None };
     let bearer =
         authorise(upstream, Action::Call(&selection.name(upstream.resource())), secret, &wait).await?;
@@ -58,7 +87,7 @@ pub async fn admit(
     // The definition may reveal that this upstream should have been configured to select by model.
     upstream.check_selector(&definition)?;
 
-    let head = Head::read(upstream, &parts, &base, bearer, &wait)?;
+    let head = Head::read(upstream, &parts, base, bearer, &wait)?;
     let route = head.route(upstream, &definition);
     wait.use_max_wait_of(&route.settings);
     let upload = read_body(upstream, &head, &mut parts, body, &route, &wait).await?;

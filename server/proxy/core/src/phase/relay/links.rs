@@ -16,15 +16,6 @@ pub fn may_have_links(name: &HeaderName) -> bool {
         || UPLOAD_HEADERS.contains(&name.as_str())
 }
 
-/// Whether a request comes from Gemini's Python SDK, which sends an upload's bytes without any key or token
-/// (google-genai 3.12.0, read in January 2027).
-pub fn uploads_without_token(request_headers: &HeaderMap) -> bool {
-    ["x-goog-api-client", "user-agent"].into_iter().any(|name| {
-        let client = request_headers.get(name).and_then(|value| value.to_str().ok());
-        client.is_some_and(|client| client.contains("google-genai-sdk/") && client.contains("gl-python/"))
-    })
-}
-
 /// Rewrites the links of one vendor, such as `https://api.example.com/x` into `http://proxy/v/a/x`.
 #[derive(Clone)]
 pub struct Links {

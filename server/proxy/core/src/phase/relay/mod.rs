@@ -126,9 +126,7 @@ fn adapt_head(call: &Call, head: &mut Parts) {
     // The vendor's HTTP version does not apply to the caller's connection.
     head.version = Default::default();
     if !call.head.keeps_links && head.headers.keys().any(links::may_have_links) {
-        let can_upload_at_proxy =
-            !(call.upstream.context.settings.require_tokens && links::uploads_without_token(&call.headers));
-        links(call).rewrite_headers(&mut head.headers, can_upload_at_proxy);
+        links(call).rewrite_headers(&mut head.headers, call.head.can_upload_at_proxy);
     }
 
     if is_event_stream(&head.headers) {
