@@ -14,16 +14,13 @@ pub struct Evidence {
     pub last_success: Option<Instant>,
 }
 
-/// Two other queues that time out show an outage, which may concern only some accounts. One such queue may
-/// just have a slow call too, so it counts only until the host serves a call.
+/// Whether another queue has begun to time out since the host last served a call. While the host serves
+/// calls, queues that time out may each have a slow record.
 pub fn is_outage(other_queues: impl Iterator<Item = Evidence>) -> bool {
     let mut timing_out_since = None;
     let mut last_success = None;
     for queue in other_queues {
-        if timing_out_since.is_some() && queue.timing_out_since.is_some() {
-            return true;
-        }
-        timing_out_since = timing_out_since.or(queue.timing_out_since);
+        timing_out_since = timing_out_since.max(queue.timing_out_since);
         last_success = last_success.max(queue.last_success);
     }
     timing_out_since.is_some_and(|since| last_success.is_none_or(|success| success < since))
@@ -36,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_other_slow_queue_is_no_outage_while_the_host_serves_calls() {
+    fn slow_queues_are_no_outage_while_the_host_serves_calls() {
         let [before, now, after] =
             [0, 1, 2].map(|seconds| Some(Instant::now() + Duration::from_secs(seconds)));
         let slow = Evidence { timing_out_since: now, last_success: None };
@@ -44,6 +41,6 @@ mod tests {
         assert!(!is_outage([served(before)].into_iter()));
         assert!(is_outage([slow, served(before)].into_iter()));
         assert!(!is_outage([slow, served(after)].into_iter()));
-        assert!(is_outage([slow, served(after), slow].into_iter()));
+        assert!(!is_outage([slow, served(after), slow].into_iter()));
     }
 }
