@@ -107,6 +107,25 @@ def test_an_unsendable_trial_holds_back_the_other_rows_in_each_run(rig, importer
     assert len(calls.vendor.calls) == 20
 
 
+def test_an_unsendable_leftover_is_no_trial_for_an_import_that_has_worked(importer):
+    calls, path = importer.start(definition=ROOMY, config=DEEP_IS_TOO_COSTLY).calls, "/scans?deep={deep}&n={n}"
+    calls.respond_with(200)
+    importer.write("n,deep", "0,yes", "99,no")
+    importer.run(1, "-XGET", path=path)
+    importer.write("n,deep", *(f"{n},yes" for n in range(30)))
+    importer.spawn("-XGET", "--yes", path=path)
+    assert eventually(lambda: calls.backlog("import/contacts")["waiting"] == 30)
+
+
+def test_the_unsendable_rows_of_another_import_are_no_trial(importer):
+    calls, path = importer.start(definition=ROOMY, config=DEEP_IS_TOO_COSTLY).calls, "/scans?deep=yes"
+    importer.write("n", *map(str, range(20)), name="batch.csv")
+    importer.run(1, file="batch.csv", path=path)
+    importer.write("n", *map(str, range(50)))
+    importer.spawn("--yes", path=path)
+    assert eventually(lambda: b'"waiting":30' in calls.proxy.call("/_calls/backlogs").body)
+
+
 @pytest.mark.parametrize(("status", "sent"), [(200, 25), (400, 20)])
 def test_later_rows_form_the_trial_if_the_first_rows_are_unsendable(importer, status, sent):
     calls = importer.start(definition=ROOMY, config=DEEP_IS_TOO_COSTLY).calls

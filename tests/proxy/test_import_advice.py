@@ -40,9 +40,9 @@ def test_an_import_at_a_closed_schedule_names_the_wait_and_the_rows_that_it_hold
     assert eventually(lambda: (calls.backlog("import/contacts")["ends_in_seconds"] or 0) > 5 * HOUR)
     assert "only the rows that the proxy has received" in calls.run("status").stdout
 
-    # The waiting rows stay the trial of a second run.
     process.kill()
-    assert any("not yet received the other 10 rows" in line for line in importer.spawn().stderr)
+    importer.spawn()
+    assert eventually(lambda: calls.backlog("import/contacts")["waiting"] == 30)
 
 
 def test_a_dry_run_names_a_pause_and_a_schedule_that_closes_first(rig, importer):
@@ -128,29 +128,6 @@ def test_a_token_that_sees_only_its_team_is_not_told_that_no_calls_are_stored(ri
     reader = rig.token("reader", "--resource=**", "--allow=reading")
     assert "sees only the calls of its team" in calls.run("status", token=reader).stdout
     assert "no deferred calls are stored" in calls.run("status", "--consumer=other").stdout
-
-
-def test_a_leftover_row_is_no_trial_for_an_import_that_has_worked(importer):
-    calls = importer.start(definition=PATIENT + window("daily", 1, "24h")).calls
-    sent = []
-    calls.vendor.script = lambda call: (sent.append(json.loads(call.body)["email"]), call.answer())
-    importer.write("email", *addresses(2))
-    first = importer.spawn("--key=email", "-H", "Tollgate-Priority: high")
-    assert eventually(lambda: len(calls.vendor.calls) == 1 and calls.backlog("import/contacts")["succeeded"] == 1)
-    first.kill()
-    importer.write("email", *(email for email in addresses(32) if email not in sent))
-    importer.spawn("--key=email", "-H", "Tollgate-Priority: high", "--yes")
-    assert eventually(lambda: calls.backlog("import/contacts")["waiting"] == 31)
-
-
-def test_the_waiting_rows_of_another_import_are_no_trial(importer):
-    calls = importer.start(definition=PATIENT + schedule(7, 13) + ROOMY).calls
-    importer.write("email", *addresses(25), name="batch.csv")
-    importer.spawn("--keep-going", file="batch.csv")
-    assert eventually(lambda: b'"waiting":25' in calls.proxy.call("/_calls/backlogs").body)
-    importer.write("email", *addresses(55))
-    importer.spawn("--yes")
-    assert eventually(lambda: b'"waiting":30' in calls.proxy.call("/_calls/backlogs").body)
 
 
 @pytest.mark.parametrize("results", ["phones.csv", "contacts.results.csv"])

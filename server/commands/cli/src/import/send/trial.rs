@@ -1,7 +1,7 @@
 //! The trial: a few rows of an import are sent before the others, so that a wrong mapping costs little.
 //!
-//! A trial that has sent nothing has not passed. Its rows may be paused, or unsendable, as when their route
-//! costs more than a limit can grant. They wait in the proxy, and stay the trial of the next run.
+//! A trial whose rows are unsendable, as when their route costs more than a limit can grant, has not passed.
+//! Those rows wait in the proxy, and stay the trial of the next run.
 
 use std::{collections::HashSet, ops::ControlFlow};
 
@@ -48,10 +48,7 @@ impl Sender<'_> {
         if self.keeps_going || is_small || !is_untried {
             return Ok(ControlFlow::Continue(()));
         }
-        // Waiting rows are no trial if they belong to another import, or if rows that have left the file have
-        // succeeded.
-        let shares_rows = self.plan.imports.iter().any(|import| *import != self.rows.label.import);
-        if earlier_rows > 0 && (shares_rows || self.backlog_total(|backlog| backlog.succeeded).await? > 0) {
+        if earlier_rows > 0 && !self.has_unsendable_trial().await? {
             return Ok(ControlFlow::Continue(()));
         }
 
@@ -81,6 +78,19 @@ impl Sender<'_> {
                 None => ControlFlow::Continue(()),
             });
         }
+    }
+
+    /// Whether the rows that an earlier run has left waiting are an unsendable trial. If they only wait for a
+    /// permit, the user runs the command again so that the proxy gets the other rows.
+    async fn has_unsendable_trial(&mut self) -> Result<bool, Failure> {
+        // Waiting rows are no trial if they belong to another import, or if rows that have left the file have
+        // succeeded.
+        let shares_rows = self.plan.imports.iter().any(|import| *import != self.rows.label.import);
+        if shares_rows || self.backlog_total(|backlog| backlog.succeeded).await? > 0 {
+            return Ok(false);
+        }
+        let results = self.fetch_results(&self.unfinished_calls()).await?;
+        Ok(results.iter().any(|result| result.unsendable))
     }
 
     /// The first rows to send whose operation or cost differs from that of the submitted rows, which are all
