@@ -33,6 +33,7 @@ SHORT_WORKERS = ["short-python", "go", "node"]
 COMPLETE_WORKERS = ["python", "java"]
 ALL_WORKERS = SHORT_WORKERS + COMPLETE_WORKERS
 HTTP_SAMPLE = blocks("docs/guides/other-languages.md")[-1][1]
+NOT_SERVING = b"\x08\x02"  # An encoded HealthCheckResponse.
 DONE = "call HubSpot now\n"
 # Optimising gRPC would take longer than the run. The standard library keeps its flags, so that it comes from Go's cache.
 GO_FLAGS = ["-gcflags=google.golang.org/...=-N -l -dwarf=false", "-gcflags=golang.org/...=-N -l -dwarf=false", "-ldflags=-w"]
@@ -184,29 +185,34 @@ def test_a_worker_keeps_its_slot_only_if_the_vendor_may_still_be_working(cluster
     assert "could not re" not in call.errors
 
 
-def test_the_node_worker_numbers_its_own_attempts():
-    requests = []
+def errors_of_a_run(name, address):
+    environment = os.environ | {"TOLLGATE_NODES": address, "VENDOR_TOKEN": "token"}
+    command = [*sample(name), "any", f"http://{address}/"]
+    return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=WAIT_S).stderr
 
-    class Electing(permit_pb2_grpc.PermitServiceServicer):
+
+@pytest.mark.parametrize("name", SHORT_WORKERS)
+def test_a_short_worker_says_why_it_reaches_no_node(name):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert "refused" in errors_of_a_run(name, f"127.0.0.1:{closed.getsockname()[1]}").lower()
+
+
+@pytest.mark.parametrize("name", SHORT_WORKERS)
+def test_a_short_worker_uses_a_load_balancer_although_one_node_is_unready(name):
+    class Denying(permit_pb2_grpc.PermitServiceServicer):
         def AcquirePermit(self, request, context):
-            requests.append(request)
-            if len(requests) < 3:
-                context.set_trailing_metadata([("grpc-retry-pushback-ms", "-1")])  # This ends gRPC's own retries.
-                context.abort(grpc.StatusCode.UNAVAILABLE, "no leader")
             return permit_pb2.AcquirePermitResponse(denied={})
 
-    worker = sample("node")
-    server = grpc.server(ThreadPoolExecutor(1))
-    permit_pb2_grpc.add_PermitServiceServicer_to_server(Electing(), server)
+    watch = grpc.unary_stream_rpc_method_handler(lambda request, context: iter([NOT_SERVING]))
+    server = grpc.server(ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Watch": watch})])
+    permit_pb2_grpc.add_PermitServiceServicer_to_server(Denying(), server)
     address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
     server.start()
     try:
-        environment = os.environ | {"TOLLGATE_NODES": address, "VENDOR_TOKEN": "token"}
-        ended = subprocess.run([*worker, "any", f"http://{address}/"], cwd=ROOT, env=environment, capture_output=True, timeout=WAIT_S)
+        assert "no permit" in errors_of_a_run(name, address)
     finally:
         server.stop(None)
-    assert [request.attempt for request in requests] == [1, 2, 3], ended.stderr
-    assert len({request.request_id for request in requests}) == 1
 
 
 @pytest.fixture(scope="module", params=COMPLETE_WORKERS)

@@ -3,7 +3,6 @@
 // Usage, beside the directory proto: worker.js RESOURCE URL [OPERATION]. VENDOR_TOKEN is sent to the vendor.
 const { randomUUID } = require("node:crypto");
 const { readFileSync } = require("node:fs");
-const { setTimeout } = require("node:timers/promises");
 const { promisify } = require("node:util");
 const grpc = require("@grpc/grpc-js");
 const loader = require("@grpc/proto-loader");
@@ -48,7 +47,7 @@ async function call(request, labels) {
 async function acquire(request, labels) {
   const { pathname, search } = new URL(request.url);
   while (true) {
-    const ask = { ...labels, request_id: randomUUID(), attempt: 1, max_wait: { seconds: 30 }, method: request.method, path: pathname + search };
+    const ask = { ...labels, request_id: randomUUID(), max_wait: { seconds: 30 }, method: request.method, path: pathname + search };
     const sentAt = performance.now();
     const { granted: permit, denied } = await rpc("AcquirePermit", ask);
     if (denied) throw new Error(`no permit: ${JSON.stringify(denied)}`);
@@ -78,18 +77,8 @@ function endpoint(request) {
   return `${request.method} /${names.join("/")}`;
 }
 
-/** grpc-js ignores the service config's health check and `waitForReady`, so its retries can end before an election does. */
-async function rpc(method, request) {
-  const deadline = Date.now() + 60_000;
-  while (true) {
-    try {
-      return await promisify(stub[method]).call(stub, request, new grpc.Metadata({ waitForReady: true }), { deadline });
-    } catch (error) {
-      if (error.code !== grpc.status.UNAVAILABLE) throw error;
-      if (request.attempt) request.attempt += 1;
-      await setTimeout(500);
-    }
-  }
+function rpc(method, request) {
+  return promisify(stub[method]).call(stub, request, { deadline: Date.now() + 60_000 });
 }
 
 const [resource, url, operation] = process.argv.slice(2);
