@@ -9,7 +9,7 @@ use tollgate_proto::v1::{CounterFigures, Limit};
 
 use super::{
     SOON,
-    limits::{QUOTA_PERIOD, period},
+    limits::{QUOTA_PERIOD, period, time_to_recover},
 };
 use crate::text::duration::{from_wire, human};
 
@@ -25,7 +25,8 @@ pub fn guessed_wait(limit: &Limit, counter: &CounterFigures) -> Option<Duration>
     let is_unknown =
         if period(limit) >= QUOTA_PERIOD { is_held || awaits_probe } else { is_held && awaits_probe };
     let ends_with_window = counter.full_in.is_none_or(|full_in| from_wire(full_in) <= wait + SOON);
-    (is_unknown && !ends_with_window).then_some(wait)
+    let ends_with_refill = !is_held && time_to_recover(limit, counter) <= wait + SOON;
+    (is_unknown && !ends_with_window && !ends_with_refill).then_some(wait)
 }
 
 /// The words with which all screens and alerts name a guessed wait.

@@ -189,7 +189,7 @@ fn used_up_obstacle(limit: &Limit, counter: &CounterFigures, calls_run: bool) ->
 }
 
 /// The time until a token bucket has room, or until any other limit is unused. It decides the state.
-fn time_to_recover(limit: &Limit, counter: &CounterFigures) -> Duration {
+pub(super) fn time_to_recover(limit: &Limit, counter: &CounterFigures) -> Duration {
     let refilled_in = counter.full_in.map(from_wire).unwrap_or_default();
     let Some(Kind::TokenBucket(_)) = limit.kind else { return refilled_in };
     // A bucket has room once `available` is back at 1. If that is -4 and `used` is 100, it needs 5 of the 100

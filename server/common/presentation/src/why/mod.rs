@@ -170,7 +170,7 @@ fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     obstacles.extend(delays::obstacles(usage));
     obstacles.extend(delays::jobs(usage));
     obstacles.extend(delays::backlog(usage));
-    if obstacles.iter().any(|obstacle| obstacle.state == State::Stopped) {
+    if obstacles.iter().any(|obstacle| obstacle.state == State::Stopped && !obstacle.is_normal) {
         obstacles = obstacles.into_iter().map(Obstacle::during_stop).collect();
     }
     // Equally bad obstacles keep this order, which goes from the whole resource to its parts.

@@ -61,3 +61,26 @@ fn a_stopped_resource_is_not_said_to_grant_permits() {
     assert!(text.contains("Permits after the stop will be granted slowly"), "{text}");
     assert!(!text.contains("are granted") && !text.contains("go on"), "{text}");
 }
+
+#[test]
+fn the_wait_for_a_buckets_next_token_is_no_guess() {
+    // One of the 500 tokens returns every 160 s, or every 1,600 s.
+    for (full_in, is_guess) in [(80_000, false), (800_000, true)] {
+        let mut usage = spent(full_in, 3, false);
+        let bucket = TokenBucket { capacity: 500, refill_period: secs(86_400), ..TokenBucket::default() };
+        usage.resource.as_mut().unwrap().limits[0].kind = Some(Kind::TokenBucket(bucket));
+        assert_eq!(explain(&usage).sentences[0].contains(GUESS), is_guess);
+    }
+}
+
+#[test]
+fn a_rate_in_full_use_is_no_stop() {
+    let mut usage = spent(3_600, 0, false);
+    let resource = usage.resource.as_mut().unwrap();
+    let window = FixedWindow { amount: 500, period: secs(3_600), ..FixedWindow::default() };
+    resource.limits[0].kind = Some(Kind::FixedWindow(window));
+    let pace = Some(Pace { cause: PaceCause::AfterPause.into(), ..Pace::default() });
+    resource.conditions.push(VendorCondition { pace, ..VendorCondition::default() });
+    let text = explain(&usage).sentences.join(" ");
+    assert!(text.contains("granted slowly") && !text.contains("the stop"), "{text}");
+}
