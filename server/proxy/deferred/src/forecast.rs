@@ -27,7 +27,8 @@ use crate::{
     competitors::{CompetingLoad, CompetingQueues},
     demand::Demand,
     limit_sizes::{
-        budget_of, capacity, counter_count, is_per_consumer_or_subject, long_period, usable_percent, window,
+        budget_of, capacity, counter_count, follows_the_clock, is_per_consumer_or_subject, long_period,
+        usable_percent, window,
     },
     pauses::pause,
     schedule::{Schedule, resource_pause},
@@ -282,8 +283,9 @@ impl QueuedRequest<'_> {
             if matches!(limit.kind, Some(Kind::TokenBucket(_))) {
                 return time_for(missing);
             }
-            // A window that is unused when the work starts lasts for a whole period from then.
-            let next_window_in = if left.full_in.is_zero() { self.starts_in + period } else { left.full_in };
+            // An unused window ends a period after the work starts, unless the clock decides its end.
+            let opens_in = if follows_the_clock(limit) { Duration::ZERO } else { self.starts_in };
+            let next_window_in = if left.full_in.is_zero() { opens_in + period } else { left.full_in };
             // The next window grants the first missing unit at once. With 100 a day, unit 100 needs no
             // further day, but 101 does.
             return Some(time_for(missing - 1)?.saturating_add(next_window_in));

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tollgate_client::v1::{Budget, Limit, Scope, limit::Kind};
+use tollgate_client::v1::{Anchor, Budget, Limit, Scope, limit::Kind};
 use tollgate_presentation::text::duration;
 use tollgate_proxy::toolkit::Definition;
 use tollgate_vendors::route::operation_matches;
@@ -35,6 +35,11 @@ pub fn capacity(limit: &Limit) -> Option<(u64, Duration)> {
 /// The amount and the period of a window. `None` for other kinds of limit.
 pub fn window(limit: &Limit) -> Option<(u64, Duration)> {
     if matches!(limit.kind, Some(Kind::TokenBucket(_))) { None } else { capacity(limit) }
+}
+
+/// Whether the limit's windows begin at fixed times, and not with a call.
+pub fn follows_the_clock(limit: &Limit) -> bool {
+    matches!(&limit.kind, Some(Kind::FixedWindow(window)) if window.anchor() != Anchor::FirstRequest)
 }
 
 /// Whether each consumer or subject has its own counter.
