@@ -102,6 +102,7 @@ def test_an_unsendable_trial_holds_back_the_other_rows_in_each_run(rig, importer
         output = importer.run(1, "-XGET", path=path)
         assert "the other 10 rows were not sent" in output
         assert "Correct the route or limit" in output
+        assert "Keep this command running" not in output
     rig.cluster.define(rig.resource, window("calls", 500_000, "1h"))
     assert eventually(lambda: calls.backlog("import/contacts")["failed"] == 20)
     assert len(calls.vendor.calls) == 20

@@ -63,20 +63,27 @@ def test_a_dry_run_counts_a_quotas_day_from_the_opening_of_the_schedule(importer
     assert preview(importer)["ends_in_seconds"] > 29 * HOUR
 
 
+def test_a_closed_schedule_does_not_move_the_end_of_a_calendar_day(importer):
+    day = 'limit = [{ name = "daily", kind = "fixed_window", amount = 20, anchor = "midnight" }]'
+    importer.start(definition=PATIENT + schedule(7, 13) + day)
+    importer.write("email", *addresses(21))
+    assert preview(importer)["ends_in_seconds"] <= 24 * HOUR
+
+
 def test_lookups_without_a_result_are_marked_and_can_be_repeated_past_the_cache(importer):
     vendor = importer.start(definition=PATIENT + ROOMY, config=CACHED).calls.vendor
     vendor.script = lambda call: call.answer(b'{"result": "ok"}' if call.path.endswith("a") else b'{"note": "no credits"}')
-    importer.write("name", "a", "b", "c")
-    lookup = ("-XGET", "--field=result")
+    importer.write("name,known", "a,", "b,", "c,", "d,yes")
+    lookup = ("-XGET", "--field=result", "--skip-filled=known")
     output = importer.run(0, *lookup, path="/cached/{name}")
     assert "No --field came back for 2 rows" in output
-    assert importer.column("tollgate_state") == ["succeeded"] * 3
-    assert ["no credits" in message for message in importer.column("tollgate_message")] == [False, True, True]
+    assert importer.column("tollgate_state")[:3] == ["succeeded"] * 3
+    assert ["no credits" in message for message in importer.column("tollgate_message")] == [False, True, True, False]
 
     vendor.script = lambda call: call.answer(b'{"result": "later"}')
     [advice] = re.findall(r"--skip-filled .*", output)
     importer.run(0, *lookup, *shlex.split(advice), file="contacts.results.csv", path="/cached/{name}")
-    assert importer.column("tollgate_result", "contacts.results.2.csv") == ["ok", "later", "later"]
+    assert importer.column("tollgate_result", "contacts.results.2.csv") == ["ok", "later", "later", ""]
     assert len(vendor.calls) == 5
 
 
@@ -110,16 +117,23 @@ def test_the_advice_cancels_only_the_dead_letters_of_corrected_rows(importer, fi
     calls.command("cancel", corrected)
 
 
-def test_the_advice_cancels_the_failed_trial_of_a_corrected_mapping(importer):
+def test_a_failed_trial_names_its_dead_letters(importer):
     calls = importer.start(definition=PATIENT + ROOMY).calls
     calls.vendor.script = lambda call: call.answer(b"{}", 200 if b'"email"' in call.body else 400)
     importer.write("mail", *addresses(25))
-    importer.run(1)
-    importer.write("mail", *addresses(25)[1:])
-    assert "calls cancel" not in importer.run(0, "--rename=mail=email", "--results=other.csv", path="/elsewhere")
-    [ids] = re.findall(r"calls cancel (.*)", importer.run(0, "--rename=mail=email", "--yes"))
+    [ids] = re.findall(r"calls cancel (.*)", importer.run(1))
+    importer.run(0, "--rename=mail=email")
     calls.command("cancel", *ids.split())
-    assert calls.backlog("import/contacts")["failed"] == 1, "the row that has left the file"
+    backlog = calls.backlog("import/contacts")
+    assert (backlog["failed"], backlog["succeeded"]) == (0, 25)
+
+
+def test_a_later_write_of_the_same_cells_cancels_no_dead_letter(importer):
+    calls, path = importer.start(definition=PATIENT + ROOMY).calls, "/people/{id}"
+    calls.vendor.script = lambda call: call.answer(b"{}", 400 if b"opt_out" in call.body and call.path.endswith("2") else 200)
+    importer.write("id", "1", "2")
+    importer.run(1, "-XPATCH", '--body={"opt_out": true}', path=path)
+    assert "calls cancel" not in importer.run(0, "-XPATCH", '--body={"owner": "sam"}', path=path)
 
 
 def test_a_token_that_sees_only_its_team_is_not_told_that_no_calls_are_stored(rig, calls):

@@ -86,6 +86,17 @@ def test_complete_results_leave_no_backup_of_a_named_file(importer: Importer, is
     assert backup.exists() == is_backup_edited
 
 
+def test_the_backup_stays_if_new_lookups_have_no_result(importer: Importer) -> None:
+    importer.write("email", "old@x", name="found.csv")
+    process = run_out_of_quota(importer, "--results=found.csv", "--field=phone")
+    assert process.stderr
+    assert any("will still be sent" in line for line in process.stderr)
+    importer.calls.rig.cluster.define(importer.calls.rig.resource, PATIENT + window("daily", 100, "24h"))
+    importer.calls.command("resume")
+    ends_with(0, process)
+    assert (importer.directory / "found.earlier.csv").exists()
+
+
 @pytest.mark.parametrize(("sent", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)])
 def test_a_signal_writes_results_from_which_a_second_run_continues(importer: Importer, sent: int, code: int) -> None:
     calls = importer.start().calls

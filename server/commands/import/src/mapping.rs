@@ -40,8 +40,8 @@ pub struct Mapping<'s> {
     column_types: BTreeMap<usize, ColumnType>,
     /// The column of `--key`, whose value identifies a row.
     key_column: Option<usize>,
-    /// A row is not sent if it has a value in this column.
-    skip_filled: Option<usize>,
+    /// A row is not sent if it has a value in one of these columns.
+    skip_filled: Vec<usize>,
     record_column: Option<RecordColumn>,
     clearing: Clearing,
     options: Options,
@@ -86,7 +86,7 @@ impl<'s> Mapping<'s> {
         }
         let key_column = options.key.as_deref().map(|name| sheet.require_column(name)).transpose()?;
         let skip_filled =
-            options.skip_filled.as_deref().map(|name| sheet.require_column(name)).transpose()?;
+            options.skip_filled.iter().map(|name| sheet.require_column(name)).collect::<Result<_>>()?;
         let body = match &options.body {
             Some(json) => Some(Document::parse(json, sheet).map_err(|problem| format!("--body: {problem}"))?),
             None => None,
@@ -170,7 +170,7 @@ impl<'s> Mapping<'s> {
     /// Applies the same options to a file of results. Turns `skip_filled` off, because it would skip the rows
     /// that were sent.
     pub(crate) fn for_results<'r>(&self, sheet: &'r Sheet) -> Result<Mapping<'r>> {
-        let mapping = Mapping::new(sheet, Options { skip_filled: None, ..self.options.clone() })?;
+        let mapping = Mapping::new(sheet, Options { skip_filled: Vec::new(), ..self.options.clone() })?;
         Ok(Mapping { fields_at: self.fields_at.clone(), clearing: self.clearing, ..mapping })
     }
 
@@ -198,10 +198,10 @@ impl<'s> Mapping<'s> {
         self.target().trim_end_matches('/').ends_with('}')
     }
 
-    /// Builds a row's request. Returns `None` if the row has a value in the `skip_filled` column, or has
+    /// Builds a row's request. Returns `None` if the row has a value in a `skip_filled` column, or has
     /// nothing to send.
     pub fn request(&self, row: &Row) -> Result<Option<Request>> {
-        if self.skip_filled.is_some_and(|column| row.cell(column).is_some()) {
+        if self.skip_filled.iter().any(|column| row.cell(*column).is_some()) {
             return Ok(None);
         }
         self.build(row).map_err(|problem| format!("row {}: {problem}", row.number))

@@ -29,8 +29,8 @@ pub struct Options {
     pub is_form: bool,
     /// The column that identifies a row.
     pub key: Option<String>,
-    /// A row is not sent if it has a value in this column.
-    pub skip_filled: Option<String>,
+    /// A row is not sent if it has a value in one of these columns.
+    pub skip_filled: Vec<String>,
 }
 
 /// The JSON type of a column.

@@ -19,11 +19,6 @@ pub(crate) enum Cell {
 }
 
 impl Row {
-    /// The texts of the row's cells.
-    pub fn texts(&self) -> impl Iterator<Item = &str> {
-        self.cells.iter().map(|(_, cell)| cell.text())
-    }
-
     /// The cell of a column, unless it is empty.
     pub(crate) fn cell(&self, column: usize) -> Option<&Cell> {
         // A table's cells are in the order of its columns. The fields of JSON Lines need a search.

@@ -114,9 +114,10 @@ pub struct Args {
     #[arg(long, value_name = "NUMBER", help_heading = "File options")]
     header_row: Option<u64>,
 
-    /// Send only the rows that have no value in this column, such as a field of earlier results.
+    /// Send only the rows that have no value in this column, such as a field of earlier results. You can
+    /// repeat this flag.
     #[arg(long, value_name = "COLUMN", help_heading = "File options")]
-    skip_filled: Option<String>,
+    skip_filled: Vec<String>,
 
     /// A field of the response to add as the column tollgate_NAME, such as person.email or
     /// email=person.email. Can be repeated.

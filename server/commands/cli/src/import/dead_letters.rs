@@ -5,30 +5,22 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use serde_json::Value;
-use tollgate_import::{FailedRow, ListedState, Row};
-use tollgate_proxy_api::calls::{CallState, Details, StoredBody, Summary};
+use tollgate_import::{FailedRow, ListedState};
+use tollgate_proxy_api::calls::CallState;
 use tollgate_store::CallId;
 
 use super::{
     decision::Action,
     plan::{Entry, Plan, ResultSource},
-    rows::{Rows, next_chunk, parse_call_id},
-    send::TRIAL_ROWS,
+    rows::{Rows, parse_call_id},
 };
 use crate::{Failure, calls::watch::Screen};
 
 const IDS_PER_COMMAND: usize = 100;
 
-/// The dead letters of this many failed trials are looked at.
-const TRIALS_MAX: usize = 5;
-
 /// `None` if there are no such dead letters.
 pub async fn advice(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Result<Option<String>, Failure> {
-    let mut pairs = replaced_calls(rows, plan)?;
-    // The advice is no reason to fail an import whose token may not list calls.
-    pairs.extend(calls_of_failed_trials(rows, plan).await.unwrap_or_default());
-    let (old_calls, new_calls): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
+    let (old_calls, new_calls): (Vec<_>, Vec<_>) = replaced_calls(rows, plan)?.into_iter().unzip();
     let old_results =
         screen.retry_while_unavailable(async || rows.results_without_bodies(&old_calls).await).await?;
     let new_results =
@@ -46,12 +38,17 @@ pub async fn advice(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Result
     if ids.is_empty() {
         return Ok(None);
     }
-    let mut text =
-        "Rows that had failed have now succeeded. To end the alert about their old dead letters:".to_owned();
-    for chunk in ids.chunks(IDS_PER_COMMAND) {
-        text += &format!("\n  tollgate calls cancel {}", chunk.join(" "));
-    }
-    Ok(Some(text))
+    let commands = cancel_commands(&ids);
+    Ok(Some(format!(
+        "Rows that had failed have now succeeded. To end the alert about their old dead letters:{commands}"
+    )))
+}
+
+/// The commands that cancel these calls, each on a new line.
+pub fn cancel_commands(ids: &[String]) -> String {
+    ids.chunks(IDS_PER_COMMAND)
+        .map(|chunk| format!("\n  tollgate calls cancel {}", chunk.join(" ")))
+        .collect()
 }
 
 /// Pairs each call that earlier results list as failed with the present call of its row.
@@ -98,73 +95,4 @@ fn replaced_calls(rows: &Rows<'_>, plan: &Plan) -> Result<BTreeSet<(CallId, Call
     pairs.extend(edited_pairs.into_iter().filter(|(old, _)| !unedited_calls.contains(old)));
     pairs.retain(|(old, new)| old != new);
     Ok(pairs)
-}
-
-/// Pairs the calls of earlier trials with the present calls of their rows. A failed trial writes no results,
-/// and its mapping was wrong. So its call is recognised by its method and path, and by having exactly the
-/// cells that the row now sends.
-async fn calls_of_failed_trials(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<(CallId, CallId)>, Failure> {
-    let mut pairs = Vec::new();
-    if plan.count(Action::SentEarlier) > 0 {
-        return Ok(pairs);
-    }
-    let mut first_rows = Vec::new();
-    for keyed in next_chunk(&mut rows.keyed()?, TRIAL_ROWS)? {
-        let sent_cells = cells_among(&keyed.row, &values_of(&keyed.request.path, &keyed.request.body));
-        if let Some(new) = plan.entries[keyed.index].call
-            && !sent_cells.is_empty()
-        {
-            first_rows.push((keyed.row, sent_cells, new));
-        }
-    }
-
-    let oldest_new_call = plan.entries.iter().filter_map(|entry| entry.call).min();
-    let query = [("consumer", rows.label.import.clone()), ("state", "failed".to_owned())];
-    for listed in rows.proxy.page::<Summary>(&query, TRIALS_MAX * TRIAL_ROWS, None).await?.calls {
-        let call = listed.typed.call;
-        let Some(old) = call.id.parse().ok().filter(|old| Some(*old) < oldest_new_call) else { continue };
-        if !plan.resources.contains(&call.resource) || !rows.is_own_team(call.team.as_deref().unwrap_or("")) {
-            continue;
-        }
-        let details: Details = rows.proxy.get(&format!("/{old}/details"), &[]).await?;
-        let StoredBody::Text(body) = &details.request.body else { continue };
-        let values = values_of(&call.path, body);
-        let Some((_, _, new)) = first_rows.iter().find(|(row, cells, _)| cells_among(row, &values) == *cells)
-        else {
-            continue;
-        };
-        let Summary { call: new_call, .. } = rows.proxy.get(&format!("/{new}/details"), &[]).await?;
-        if new_call.method == call.method && without_query(&new_call.path) == without_query(&call.path) {
-            pairs.push((old, *new));
-        }
-    }
-    Ok(pairs)
-}
-
-fn cells_among(row: &Row, values: &BTreeSet<String>) -> BTreeSet<String> {
-    row.texts().filter(|cell| values.contains(*cell)).map(str::to_owned).collect()
-}
-
-fn without_query(path: &str) -> &str {
-    path.split_once('?').map_or(path, |(path, _)| path)
-}
-
-/// The texts and numbers in a request's path, query and body. The body is JSON or a form.
-fn values_of(path: &str, body: &str) -> BTreeSet<String> {
-    let mut unread: Vec<Value> = serde_json::from_str(body).into_iter().collect();
-    let form = format!("{}&{}", path.replace(['/', '?'], "&"), if unread.is_empty() { body } else { "" });
-    let mut values = BTreeSet::new();
-    for (name, value) in form_urlencoded::parse(form.as_bytes()) {
-        values.insert(if value.is_empty() { name } else { value }.into_owned());
-    }
-    while let Some(value) = unread.pop() {
-        match value {
-            Value::Object(fields) => unread.extend(fields.into_values()),
-            Value::Array(items) => unread.extend(items),
-            Value::String(text) => drop(values.insert(text)),
-            other => drop(values.insert(other.to_string())),
-        }
-    }
-    values.remove("");
-    values
 }

@@ -117,11 +117,11 @@ async fn send_and_report(sender: &mut Sender<'_>, args: &Args) -> Result<ExitCod
         if let Some(kept) = file.publish(summary.has_expired_results)? {
             print_note(output, &format!("kept the earlier results as {}", kept.display()))?;
         }
-        // A repeated row that has failed may have had a good result in the earlier file.
-        let has_failed_repeats =
-            args.repeat.is_some() && summary.count("failed") + summary.count("unknown") > 0;
+        // Unless this run continues the earlier one, a row without a result may have one in the backup.
+        let may_lose_results = sender.plan.count(Action::SentEarlier) == 0
+            && summary.count("failed") + summary.count("unknown") + summary.without_fields > 0;
         if summary.has_all_results()
-            && !has_failed_repeats
+            && !may_lose_results
             && let Some(backup) = file.delete_interim_backup()
         {
             print_note(output, &format!("deleted {}, because the results are complete", backup.display()))?;

@@ -3,7 +3,7 @@
 //! this module.
 //!
 //! A `Row` becomes a `KeyedRow`, and then a `RowCall`. It is *skipped* instead if it has nothing to send, or
-//! has a value in the `skip_filled` column. The proxy receives a `HandOver` with one `Listed` for each call,
+//! has a value in a `skip_filled` column. The proxy receives a `HandOver` with one `Listed` for each call,
 //! and responds with a `HandedOver`.
 
 use std::{

@@ -126,7 +126,10 @@ pub async fn for_calls(
             let forecast = describe(rows, open[0], screen).await?.map(|oldest| oldest.forecast);
             if stop_timer.is_long(forecast.as_ref()) {
                 stop_timer.write_results(file, rows, plan, screen).await;
-            } else if !has_named_unsent_rows && let Some(text) = unsent_rows_note(plan) {
+            } else if !has_named_unsent_rows
+                && !backlogs.iter().any(|backlog| backlog.pause.as_ref().is_some_and(Problem::needs_repair))
+                && let Some(text) = unsent_rows_note(plan)
+            {
                 has_named_unsent_rows = true;
                 screen.erase();
                 print_error(&text);

@@ -16,7 +16,6 @@ use tollgate_proxy_api::{
 };
 use tollgate_store::CallId;
 
-pub use self::trial::TRIAL_ROWS;
 use super::{
     call_result::is_unfinished,
     decision::Action,

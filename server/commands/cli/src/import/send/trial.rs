@@ -13,13 +13,14 @@ use crate::{
     Failure,
     import::{
         call_result::{is_unfinished, outcome_of, succeeded_without_warning},
+        dead_letters::cancel_commands,
         decision::Action,
         rows::{KeyedRow, format_rows, next_chunk},
         wait::{Until, WaitOutcome},
     },
 };
 
-pub const TRIAL_ROWS: usize = 20;
+const TRIAL_ROWS: usize = 20;
 
 impl Sender<'_> {
     /// Returns the failure again if an earlier run stopped because its trial had only warnings. Otherwise a
@@ -139,13 +140,22 @@ impl Sender<'_> {
             format_rows(unsent_rows)
         );
 
+        let have_all_failed = results.iter().all(|result| result.state == CallState::Failed);
+
         // Show a row that has reached the vendor, if there is one.
         let (call, result) = calls.iter().zip(results).min_by_key(|(_, result)| result.unsendable)?;
         let row = self.plan.entries.iter().find(|entry| entry.call == Some(*call))?.number;
         let outcome = outcome_of(result);
         let status = outcome.status.map_or(String::new(), |status| format!(" with {status}"));
         let example = format!("row {row} is `{}`{status}: {}", outcome.state, outcome.message());
-        Some(Failure::new(format!("{problem}\n{example}")).advise(advice))
+        let mut message = format!("{problem}\n{example}");
+        // A failed trial writes no results, so the corrected run cannot name its dead letters.
+        if have_all_failed {
+            let ids: Vec<_> = calls.iter().map(CallId::to_string).collect();
+            message += "\nThese rows are dead letters. Once you have imported them again, end their alert:";
+            message += &cancel_commands(&ids);
+        }
+        Some(Failure::new(message).advise(advice))
     }
 }
 
