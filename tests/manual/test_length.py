@@ -10,13 +10,13 @@ GENERATED = {f"reference/{name}.md" for name in ("commands", "errors", "grpc", "
 
 # The most words for each section of the contents, as `wc -w` counts them.
 WORDS_MAX = {
-    "The Tollgate manual": 1_900,
-    "Permits in your code": 9_300,
-    "Run the cluster": 14_100,
-    "Reference of the cluster": 14_200,
-    "The proxy": 14_500,
-    "Deferred calls and imports": 5_200,
-    "For contributors": 7_600,
+    "The Tollgate manual": 1_750,
+    "Permits in your code": 8_750,
+    "Run the cluster": 12_850,
+    "Reference of the cluster": 13_600,
+    "The proxy": 13_800,
+    "Deferred calls and imports": 5_000,
+    "For contributors": 6_800,
 }
 
 
