@@ -76,12 +76,13 @@ def test_geminis_python_sdk_uploads_a_file_although_the_proxy_requires_tokens(ri
 
     for key, options in [
         (token, {}),
-        ("key", {"client_args": {"headers": {"Tollgate-Token": token}}}),
+        (token, {"client_args": {"headers": {"Tollgate-Token": token}}}),
+        ("key", {"client_args": {"headers": {"Authorization": f"Bearer {token}"}}}),
         ("key", {"headers": {"Tollgate-Token": token, "Tollgate-Keep": "links"}}),
     ]:
         client = genai.Client(api_key=key, http_options={"base_url": base_url, **options})
         assert client.files.upload(file=io.BytesIO(b"hello"), config={"mime_type": "text/plain"}).name == "files/a"
-    assert len(rig.vendor.calls) == 6
+    assert len(rig.vendor.calls) == 8
     assert not any(token in str(headers) for _, _, headers in rig.vendor.calls)
 
     javascript = {"x_goog_api_key": token, "x_goog_api_client": "google-genai-sdk/1.30.0 gl-node/v22.21.0"}

@@ -58,15 +58,16 @@ pub async fn admit(
     Ok(admitted)
 }
 
-/// Whether the caller is Gemini's Python SDK, and has no `Tollgate-Token`. That SDK sends an upload's bytes
-/// without its API key (google-genai 3.12.0, read in January 2027). A `Tollgate-Token` may be a header of its
-/// HTTP client, which would then take the token to the vendor's upload URL.
+/// Whether the caller is Gemini's Python SDK, and has a token only as its API key. That SDK sends an upload's
+/// bytes without its API key (google-genai 3.12.0, read in January 2027). Another header may be a default of
+/// its HTTP client, which would then take the token to the vendor's upload URL.
 fn uploads_without_token(headers: &HeaderMap) -> bool {
     let is_python_sdk = ["x-goog-api-client", "user-agent"].into_iter().any(|name| {
         text(headers, name)
             .is_some_and(|client| client.contains("google-genai-sdk/") && client.contains("gl-python/"))
     });
-    is_python_sdk && !headers.contains_key("tollgate-token")
+    let headers_with_tokens = headers.iter().filter(|(_, value)| leaks::has_token(value.as_bytes()));
+    is_python_sdk && headers_with_tokens.map(|(name, _)| name).eq(["x-goog-api-key"])
 }
 
 /// Admits a call whose base path selects the instance.
