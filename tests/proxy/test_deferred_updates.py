@@ -31,6 +31,20 @@ def test_updates_that_time_out_in_several_queues_outlast_their_tries(calls):
     assert calls.ends(*updates) == ["succeeded"] * 2
 
 
+def test_slow_records_are_no_outage_while_direct_writes_succeed(calls):
+    proxy = calls.start(HUBSPOT)
+
+    def script(call):
+        is_slow = not call.path.endswith("/healthy")
+        if is_slow:
+            proxy.call(f"{CONTACTS}/healthy", "PATCH")
+        call.answer(b"{}", 504 if is_slow else 200)
+
+    calls.vendor.script = script
+    updates = [calls.defer(f"{CONTACTS}/{n}", "PATCH", tollgate_consumer=f"app{n}") for n in range(2)]
+    assert calls.ends(*updates) == ["unknown"] * 2
+
+
 def fail_first_call_at_gate(vendor, response=b"{}"):
     """The first call gets 502 once the gate opens. Returns the bodies of all calls."""
     bodies = []

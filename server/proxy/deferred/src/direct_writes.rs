@@ -7,9 +7,10 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-use http::Response;
+use http::{Response, uri::Authority};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
 use tollgate_proxy::{
     Body, ProxyError,
     toolkit::{Call, perform},
@@ -24,6 +25,8 @@ pub struct DirectWrites {
     /// The number of unfinished writes to each path.
     pending: Mutex<HashMap<PathHash, usize>>,
     succeeded_at: Mutex<RecentMap<PathHash, Millis>>,
+    /// When the last successful write to each host arrived.
+    last_success_by_host: Mutex<RecentMap<Authority, Instant>>,
     /// For some deferred calls, the time up to which they may overwrite direct writes.
     may_overwrite_until: Mutex<RecentMap<CallId, Millis>>,
 }
@@ -43,9 +46,11 @@ impl DirectWrites {
     pub async fn perform(&self, call: &mut Call, store: &Store) -> Result<Response<Body>, ProxyError> {
         let path = self.path(&call.instance.name, call.head.target.path());
         let write = (!call.only_reads()).then(|| PendingWrite::begin(self, path));
+        let arrived = Instant::now();
         let response = perform(call).await?;
         if write.is_some() && response.status().is_success() {
             self.succeeded_at.lock().insert(path, store.now());
+            self.last_success_by_host.lock().insert(call.instance.origin.authority().clone(), arrived);
         }
         Ok(response)
     }
@@ -62,6 +67,10 @@ impl DirectWrites {
 
     pub fn has_succeeded_since(&self, path: PathHash, time: Millis) -> bool {
         self.succeeded_at.lock().get(&path).is_some_and(|succeeded_at| succeeded_at > time)
+    }
+
+    pub fn last_success_at(&self, host: &Authority) -> Option<Instant> {
+        self.last_success_by_host.lock().get(host)
     }
 
     /// Lets an operator's retry of the call overwrite the direct writes so far.

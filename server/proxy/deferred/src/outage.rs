@@ -15,10 +15,11 @@ pub struct Evidence {
 }
 
 /// Whether another queue has begun to time out since the host last served a call. While the host serves
-/// calls, queues that time out may each have a slow record.
-pub fn is_outage(other_queues: impl Iterator<Item = Evidence>) -> bool {
+/// calls, queues that time out may each have a slow record. Direct reads do not count, because a cache may
+/// have served them.
+pub fn is_outage(other_queues: impl Iterator<Item = Evidence>, last_direct_write: Option<Instant>) -> bool {
     let mut timing_out_since = None;
-    let mut last_success = None;
+    let mut last_success = last_direct_write;
     for queue in other_queues {
         timing_out_since = timing_out_since.max(queue.timing_out_since);
         last_success = last_success.max(queue.last_success);
@@ -38,9 +39,11 @@ mod tests {
             [0, 1, 2].map(|seconds| Some(Instant::now() + Duration::from_secs(seconds)));
         let slow = Evidence { timing_out_since: now, last_success: None };
         let served = |last_success| Evidence { timing_out_since: None, last_success };
-        assert!(!is_outage([served(before)].into_iter()));
-        assert!(is_outage([slow, served(before)].into_iter()));
-        assert!(!is_outage([slow, served(after)].into_iter()));
-        assert!(!is_outage([slow, served(after), slow].into_iter()));
+        assert!(!is_outage([served(before)].into_iter(), None));
+        assert!(is_outage([slow, served(before)].into_iter(), None));
+        assert!(!is_outage([slow, served(after)].into_iter(), None));
+        assert!(is_outage([slow].into_iter(), before));
+        assert!(!is_outage([slow].into_iter(), after));
+        assert!(!is_outage([slow, served(after), slow].into_iter(), None));
     }
 }

@@ -86,6 +86,7 @@ impl Replayer {
             waiting_calls: self.waiting_calls,
             history: &self.history,
             histories: &self.deferred.histories,
+            direct_writes: &self.deferred.direct_writes,
             is_probe: self.is_probe,
             problem_age: self.problem_age,
         }

@@ -26,6 +26,7 @@ use tollgate_vendors::verdict::{Cause, Judgement, Performed};
 
 use crate::{
     consequence::{AttemptFacts, Consequence},
+    direct_writes::DirectWrites,
     held_calls::recheck_delay,
     history::{FailedAttempt, FailureScope, PAUSE_MAX, PAUSE_MIN, QueueHistory, UntriedCalls},
     journal::Journal,
@@ -64,6 +65,7 @@ pub struct RetryPolicy<'a> {
     pub history: &'a Mutex<QueueHistory>,
     /// The histories of all queues that this proxy has recently sent.
     pub histories: &'a Mutex<HashMap<QueueId, Arc<Mutex<QueueHistory>>>>,
+    pub direct_writes: &'a DirectWrites,
     /// Whether the call was sent to test if a failing queue works again.
     pub is_probe: bool,
     /// How long the queue has had its current problem.
@@ -326,11 +328,13 @@ impl RetryPolicy<'_> {
 
     /// Whether the other queues at this host show an outage for a call that was sent at `sent_at`.
     fn is_in_outage(&self, host: &Authority, sent_at: Instant) -> bool {
+        let last_direct_write = self.direct_writes.last_success_at(host);
         let histories = self.histories.lock();
         let others =
             histories.iter().filter(|(queue, _)| **queue != self.queue).map(|(_, history)| history.lock());
         is_outage(
             others.filter(|other| other.host.as_ref() == Some(host)).map(|other| other.evidence(sent_at)),
+            last_direct_write,
         )
     }
 
