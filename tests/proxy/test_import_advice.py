@@ -70,6 +70,13 @@ def test_a_closed_schedule_does_not_move_the_end_of_a_calendar_day(importer):
     assert preview(importer)["ends_in_seconds"] <= 24 * HOUR
 
 
+def test_clock_hours_count_from_the_opening_of_the_schedule(importer):
+    hour = 'limit = [{ name = "hourly", kind = "fixed_window", amount = 5, period = "1h" }]'
+    importer.start(definition=PATIENT + schedule(7, 13) + hour)
+    importer.write("email", *addresses(18))
+    assert preview(importer)["ends_in_seconds"] > 8 * HOUR
+
+
 def test_lookups_without_a_result_are_marked_and_can_be_repeated_past_the_cache(importer):
     vendor = importer.start(definition=PATIENT + ROOMY, config=CACHED).calls.vendor
     vendor.script = lambda call: call.answer(b'{"result": "ok"}' if call.path.endswith("a") else b'{"note": "no credits"}')

@@ -283,8 +283,9 @@ impl QueuedRequest<'_> {
             if matches!(limit.kind, Some(Kind::TokenBucket(_))) {
                 return time_for(missing);
             }
-            // An unused window ends a period after the work starts, unless the clock decides its end.
-            let opens_in = if follows_the_clock(limit) { Duration::ZERO } else { self.starts_in };
+            // An unused window ends a period after the work starts, unless the clock has opened it already.
+            let is_open = follows_the_clock(limit) && self.starts_in < period;
+            let opens_in = if is_open { Duration::ZERO } else { self.starts_in };
             let next_window_in = if left.full_in.is_zero() { opens_in + period } else { left.full_in };
             // The next window grants the first missing unit at once. With 100 a day, unit 100 needs no
             // further day, but 101 does.
