@@ -18,6 +18,7 @@ use crate::{
         rows::{KeyedRow, format_rows, next_chunk},
         wait::{Until, WaitOutcome},
     },
+    output::print_error,
 };
 
 const TRIAL_ROWS: usize = 20;
@@ -74,10 +75,18 @@ impl Sender<'_> {
                     continue;
                 }
             }
-            return Ok(match self.check(&calls, results) {
-                Some(failure) => ControlFlow::Break(SendOutcome::Stopped(failure)),
-                None => ControlFlow::Continue(()),
-            });
+            let have_all_failed = results.iter().all(|result| result.state == CallState::Failed);
+            let Some(failure) = self.check(&calls, results) else { return Ok(ControlFlow::Continue(())) };
+            // A failed trial writes no results, so the corrected run cannot name its dead letters.
+            if have_all_failed {
+                let ids: Vec<_> = calls.iter().map(CallId::to_string).collect();
+                self.screen.erase();
+                print_error(&format!(
+                    "If you change the mapping, the failed rows stay dead letters. To end their alert then:{}",
+                    cancel_commands(&ids)
+                ));
+            }
+            return Ok(ControlFlow::Break(SendOutcome::Stopped(failure)));
         }
     }
 
@@ -140,22 +149,13 @@ impl Sender<'_> {
             format_rows(unsent_rows)
         );
 
-        let have_all_failed = results.iter().all(|result| result.state == CallState::Failed);
-
         // Show a row that has reached the vendor, if there is one.
         let (call, result) = calls.iter().zip(results).min_by_key(|(_, result)| result.unsendable)?;
         let row = self.plan.entries.iter().find(|entry| entry.call == Some(*call))?.number;
         let outcome = outcome_of(result);
         let status = outcome.status.map_or(String::new(), |status| format!(" with {status}"));
         let example = format!("row {row} is `{}`{status}: {}", outcome.state, outcome.message());
-        let mut message = format!("{problem}\n{example}");
-        // A failed trial writes no results, so the corrected run cannot name its dead letters.
-        if have_all_failed {
-            let ids: Vec<_> = calls.iter().map(CallId::to_string).collect();
-            message += "\nThese rows are dead letters. Once you have imported them again, end their alert:";
-            message += &cancel_commands(&ids);
-        }
-        Some(Failure::new(message).advise(advice))
+        Some(Failure::new(format!("{problem}\n{example}")).advise(advice))
     }
 }
 
