@@ -70,9 +70,10 @@ def test_a_closed_schedule_does_not_move_the_end_of_a_calendar_day(importer):
     assert preview(importer)["ends_in_seconds"] <= 24 * HOUR
 
 
-def test_clock_hours_count_from_the_opening_of_the_schedule(importer):
+def test_clock_hours_count_from_the_opening_of_the_schedule(rig, importer):
     hour = 'limit = [{ name = "hourly", kind = "fixed_window", amount = 5, period = "1h" }]'
     importer.start(definition=PATIENT + schedule(7, 13) + hour)
+    rig.cluster.command("acquire", rig.resource)
     importer.write("email", *addresses(18))
     assert preview(importer)["ends_in_seconds"] > 8 * HOUR
 

@@ -269,10 +269,12 @@ impl QueuedRequest<'_> {
             usable_percent(definition, limit, self.consumer).max(1) * counter_count(definition, limit);
         let time_for = |units: u64| time_to_grant(limit, units.saturating_mul(100) / percent);
 
-        // With a long limit, only the units beyond its current allowance must wait.
+        // With a long limit, only the units beyond its current allowance must wait. That allowance says
+        // nothing about work that starts a whole period later.
         let budget = budget_of(definition, self.consumer).map(|budget| &*budget.name);
         if own_units > 0
             && let Some(period) = long_period(limit)
+            && self.starts_in < period
             && let Some(usage) = self.usage
             && let Some(left) = usage.allowance(&limit.name, budget)
         {
@@ -283,9 +285,8 @@ impl QueuedRequest<'_> {
             if matches!(limit.kind, Some(Kind::TokenBucket(_))) {
                 return time_for(missing);
             }
-            // An unused window ends a period after the work starts, unless the clock has opened it already.
-            let is_open = follows_the_clock(limit) && self.starts_in < period;
-            let opens_in = if is_open { Duration::ZERO } else { self.starts_in };
+            // An unused window ends a period after the work starts, unless the clock decides its end.
+            let opens_in = if follows_the_clock(limit) { Duration::ZERO } else { self.starts_in };
             let next_window_in = if left.full_in.is_zero() { opens_in + period } else { left.full_in };
             // The next window grants the first missing unit at once. With 100 a day, unit 100 needs no
             // further day, but 101 does.
