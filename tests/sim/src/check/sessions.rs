@@ -223,7 +223,13 @@ fn has_stable_leader(history: &History, from: Nanos, to: Nanos) -> bool {
     };
     let has_handover =
         history.leaderless_intervals.iter().any(|gap| gap.began_at <= to && from <= gap.ended_at);
-    from >= healed_at + RECOVERY_TIME && !has_handover
+    if from < healed_at + RECOVERY_TIME || has_handover {
+        return false;
+    }
+    // A long rolling restart can replace the leader well after the healing.
+    let proposed = history.proposed.iter().filter(|(_, at)| (from..=to).contains(*at));
+    let terms: BTreeSet<_> = proposed.map(|((_index, term), _)| term).collect();
+    terms.len() <= 1
 }
 
 /// The commands of the log, in order. Omits those whose leader or time of proposal was not recorded.
