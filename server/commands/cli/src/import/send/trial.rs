@@ -1,7 +1,7 @@
 //! The trial: a few rows of an import are sent before the others, so that a wrong mapping costs little.
 //!
 //! A trial whose rows are unsendable, as when their route costs more than a limit can grant, has not passed.
-//! Those rows wait in the proxy, and stay the trial of the next run.
+//! The unsendable rows wait in the proxy, and the next run uses them as its trial.
 
 use std::{collections::HashSet, ops::ControlFlow};
 
