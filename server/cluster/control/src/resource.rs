@@ -134,10 +134,10 @@ impl ResourceController {
         let shared_wait = self.own_waits.shared_wait(&failed);
         self.attempts.mark_failed(&failed, shared_wait);
         let has_allowance = self.slowdowns.has_allowance_for(self.attempts.get(position));
-        let is_refuted = self.spacings.end_if_refuted(&self.attempts, &failed, changes);
+        let refuted = self.spacings.end_if_refuted(&self.attempts, &failed, changes);
         if !has_allowance {
-            if is_refuted {
-                self.slowdowns.restart(&self.attempts, &failed);
+            if !refuted.is_empty() {
+                self.slowdowns.restart(&self.attempts, &failed, &refuted);
             }
             let is_repeated = self.slowdowns.has_recovered_before(&self.attempts, &failed);
             self.spacings.begin(&self.attempts, &failed, is_repeated, changes);

@@ -90,15 +90,15 @@ impl Spacings {
         }
     }
 
-    /// Ends the spacing of the failed attempt if bursts do not explain the refusals. Returns whether it has
-    /// ended.
+    /// Ends the spacing of the failed attempt if bursts do not explain the refusals. Returns the groups
+    /// whose spacing has ended.
     pub fn end_if_refuted(
         &mut self,
         attempts: &Attempts,
         failed: &FailedAttempt,
         changes: &mut Vec<RestrictionChange>,
-    ) -> bool {
-        let mut has_ended = false;
+    ) -> Vec<CallScope> {
+        let mut ended = Vec::new();
         for (calls, spacing) in &mut self.0 {
             if failed.now < spacing.until
                 && attempts.get(failed.position).is_in(calls)
@@ -107,10 +107,10 @@ impl Spacings {
                 spacing.finding = Finding::Refused;
                 spacing.until = failed.now;
                 changes.push(spacing.to_change(calls));
-                has_ended = true;
+                ended.push(calls.clone());
             }
         }
-        has_ended
+        ended
     }
 
     /// Begins to space calls if that would explain the failure. It covers the group if several of its
