@@ -72,10 +72,12 @@ impl Slowdowns {
         find_recovery(&attempts.evidence(group, failed), slowdown.last_burst_at).is_some()
     }
 
-    /// Takes the failure for the first burst of its group, its endpoint, and the groups whose spacing it has
-    /// `refuted`. None of these may have an allowance. One refusal is no burst.
-    pub fn restart(&mut self, attempts: &Attempts, failed: &FailedAttempt, refuted: &[CallScope]) {
-        for calls in [&failed.failure.group, &failed.endpoint].into_iter().chain(refuted) {
+    /// Takes the failure for the first burst of its group and its endpoint. In the other groups whose spacing
+    /// it has `refuted`, it only replaces an earlier first burst, because one subject's own limit says
+    /// nothing about its key. None of these groups may have an allowance. One refusal is no burst.
+    pub fn restart(&mut self, attempts: &Attempts, failed: &FailedAttempt, mut refuted: Vec<CallScope>) {
+        refuted.retain(|calls| self.0.contains_key(calls));
+        for calls in [&failed.failure.group, &failed.endpoint].into_iter().chain(&refuted) {
             let evidence = attempts.evidence(calls, failed);
             if evidence.attempts.iter().filter(|attempt| attempt.refusal().is_some()).count() > 1 {
                 self.track(calls, failed.now);

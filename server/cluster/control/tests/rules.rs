@@ -256,9 +256,7 @@ fn a_refused_burst_spaces_the_calls_unless_pacing_is_off() {
         resource.feedback = FeedbackRules { pace_floor_percent, ..FeedbackRules::default() }.into();
         let mut leader = Leader::new(resource);
         leader.serve(6);
-        for permit in [""; 4].map(|endpoint| leader.acquire_at(endpoint).expect("a permit")) {
-            leader.release(permit, CallOutcome::Throttled, None);
-        }
+        leader.refuse_burst();
 
         leader.advance(Nanos::from_secs(50));
         leader.serve(1);
@@ -268,6 +266,51 @@ fn a_refused_burst_spaces_the_calls_unless_pacing_is_off() {
 
         leader.advance(Nanos::from_secs(61));
         assert_eq!((0..5).filter_map(|_| leader.acquire_at("")).count(), 5);
+    }
+}
+
+#[test]
+fn a_subject_that_ends_the_spacing_of_its_key_is_no_first_burst_of_that_key() {
+    let window = SlidingWindow::new(100, Nanos::from_secs(10), 100);
+    let mut leader = Leader::new(resource(LimitKind::SlidingWindow(window)));
+    leader.serve(6);
+    leader.refuse_burst();
+    assert!(leader.shared_rate().is_some_and(|rate| rate.rate < rate.estimate), "the key is spaced");
+
+    leader.advance(Nanos::from_secs(2));
+    leader.serve(1);
+    for outcome in [CallOutcome::Ok, CallOutcome::Throttled].repeat(4) {
+        leader.advance(Nanos::from_millis(1_200));
+        let of_ann = Acquire { subject: label("ann"), ..Acquire::new(resource_name()) };
+        let permit = leader.acquire(of_ann).expect("a permit");
+        leader.release(permit, outcome, (outcome == CallOutcome::Throttled).then_some(Nanos::from_secs(1)));
+    }
+    assert_eq!(leader.shared_rate(), None);
+
+    leader.advance(Nanos::from_secs(20));
+    leader.serve(6);
+    leader.refuse_burst();
+    assert_eq!(leader.shared_rate(), None);
+}
+
+impl Leader {
+    /// Sends four calls at once, and the vendor refuses them all.
+    fn refuse_burst(&mut self) {
+        for permit in [""; 4].map(|endpoint| self.acquire_at(endpoint).expect("a permit")) {
+            self.release(permit, CallOutcome::Throttled, None);
+        }
+    }
+
+    /// The spacing or lower rate that applies to all subjects.
+    fn shared_rate(&self) -> Option<ReducedRate> {
+        self.limiter.restrictions(&resource_name()).iter().find_map(|restrict| match restrict.restriction {
+            Restriction::Rate(rate)
+                if restrict.calls.subject.is_empty() && self.now.cluster < restrict.until =>
+            {
+                Some(rate)
+            }
+            _ => None,
+        })
     }
 }
 
