@@ -68,8 +68,8 @@ impl Unit {
 pub struct Measurement<'a> {
     /// The group's recent attempts, oldest first.
     pub attempts: &'a [&'a Attempt],
-    /// When the group's first burst was detected.
-    pub first_burst_at: ClusterTime,
+    /// No earlier call is measured. This is usually when the group's first burst was detected.
+    pub measured_from: ClusterTime,
     /// When the previous burst of refusals was detected.
     pub last_burst_at: ClusterTime,
     /// The burst of refusals that has just been detected.
@@ -116,7 +116,7 @@ impl Measurement<'_> {
         let end = if is_window_exhausted { self.burst.end() } else { self.burst.start() };
         let wanted_start = (end - period).min(self.last_burst_at);
         // Leave out the calls before the first burst, for which the vendor may have had capacity saved up.
-        let earliest_start = self.first_burst_at.max(self.attempts[0].granted_at);
+        let earliest_start = self.measured_from.max(self.attempts[0].granted_at);
         let start = wanted_start.max(earliest_start);
         let measured = self
             .attempts

@@ -137,7 +137,7 @@ impl ResourceController {
         let refuted = self.spacings.end_if_refuted(&self.attempts, &failed, changes);
         if !has_allowance {
             if !refuted.is_empty() {
-                self.slowdowns.restart(&self.attempts, &failed, refuted);
+                self.slowdowns.restart(&self.attempts, &failed, &refuted);
             }
             let is_repeated = self.slowdowns.has_recovered_before(&self.attempts, &failed);
             self.spacings.begin(&self.attempts, &failed, is_repeated, changes);

@@ -28,9 +28,9 @@ pub struct Slowdowns(BTreeMap<CallScope, Slowdown>);
 /// The state of one group of calls. It gets an allowance at its second burst of refusals.
 #[derive(Debug)]
 struct Slowdown {
-    /// When the first burst of refusals was detected. Until then the vendor may have had capacity saved up,
-    /// so no earlier call is measured.
-    first_burst_at: ClusterTime,
+    /// When the first burst of refusals was detected, or a later spacing was refuted. Until then the vendor
+    /// may have had capacity saved up, so no earlier call is measured, or shows a recovery.
+    measured_from: ClusterTime,
     /// The time of the last cut (lowering of the allowance), or else of the first burst. Only later attempts
     /// can form the next burst.
     last_burst_at: ClusterTime,
@@ -54,7 +54,7 @@ impl Slowdowns {
         now: ClusterTime,
     ) {
         let allowance = Allowance::adopt(restriction, until, now);
-        self.0.insert(calls, Slowdown { first_burst_at: now, last_burst_at: now, allowance });
+        self.0.insert(calls, Slowdown { measured_from: now, last_burst_at: now, allowance });
     }
 
     /// Drops expired allowances, and forgets the groups that have neither an allowance nor a recent burst.
@@ -69,15 +69,19 @@ impl Slowdowns {
     pub fn has_recovered_before(&self, attempts: &Attempts, failed: &FailedAttempt) -> bool {
         let group = &failed.failure.group;
         let Some(slowdown) = self.0.get(group) else { return false };
-        find_recovery(&attempts.evidence(group, failed), slowdown.last_burst_at).is_some()
+        find_recovery(&attempts.evidence(group, failed), slowdown).is_some()
     }
 
-    /// Takes the failure for the first burst of its group and its endpoint. In the other groups whose spacing
-    /// it has `refuted`, it only replaces an earlier first burst, because one subject's own limit says
-    /// nothing about its key. None of these groups may have an allowance. One refusal is no burst.
-    pub fn restart(&mut self, attempts: &Attempts, failed: &FailedAttempt, mut refuted: Vec<CallScope>) {
-        refuted.retain(|calls| self.0.contains_key(calls));
-        for calls in [&failed.failure.group, &failed.endpoint].into_iter().chain(&refuted) {
+    /// Discards the evidence of the groups whose spacing the failure has `refuted`. Takes the failure for the
+    /// first burst of its own group and its endpoint only, because one subject's limit says nothing about its
+    /// key. None of these groups may have an allowance. One refusal is no burst.
+    pub fn restart(&mut self, attempts: &Attempts, failed: &FailedAttempt, refuted: &[CallScope]) {
+        for calls in refuted {
+            if let Some(slowdown) = self.0.get_mut(calls) {
+                slowdown.measured_from = failed.now;
+            }
+        }
+        for calls in [&failed.failure.group, &failed.endpoint] {
             let evidence = attempts.evidence(calls, failed);
             if evidence.attempts.iter().filter(|attempt| attempt.refusal().is_some()).count() > 1 {
                 self.track(calls, failed.now);
@@ -178,7 +182,7 @@ impl Slowdowns {
 
         // Count only the refusals after the vendor has recovered. Otherwise one long outage would look like a
         // series of bursts.
-        let Some(recovery_index) = find_recovery(evidence, slowdown.last_burst_at) else {
+        let Some(recovery_index) = find_recovery(evidence, slowdown) else {
             return false;
         };
         // A burst has another threshold if the allowance has grown since its last cut.
@@ -192,7 +196,7 @@ impl Slowdowns {
 
         let measurement = Measurement {
             attempts: &evidence.attempts,
-            first_burst_at: slowdown.first_burst_at,
+            measured_from: slowdown.measured_from,
             last_burst_at: slowdown.last_burst_at,
             burst: &burst,
         };
@@ -221,7 +225,7 @@ impl Slowdowns {
     fn track(&mut self, calls: &CallScope, now: ClusterTime) {
         if self.0.len() < GROUPS_MAX || self.0.contains_key(calls) {
             self.0
-                .insert(calls.clone(), Slowdown { first_burst_at: now, last_burst_at: now, allowance: None });
+                .insert(calls.clone(), Slowdown { measured_from: now, last_burst_at: now, allowance: None });
         }
     }
 
@@ -267,9 +271,10 @@ fn spread_to_slow_group(evidence: &Evidence, failed: &FailedAttempt, unit: &Unit
 }
 
 /// The index of the first attempt that the vendor has accepted between the last burst and the failed attempt.
-fn find_recovery(evidence: &Evidence, last_burst_at: ClusterTime) -> Option<usize> {
+fn find_recovery(evidence: &Evidence, slowdown: &Slowdown) -> Option<usize> {
+    let since = slowdown.last_burst_at.max(slowdown.measured_from);
     for (index, attempt) in evidence.attempts[..evidence.failed_index].iter().enumerate() {
-        if attempt.granted_at > last_burst_at && evidence.is_accepted(attempt) {
+        if attempt.granted_at > since && evidence.is_accepted(attempt) {
             return Some(index);
         }
     }

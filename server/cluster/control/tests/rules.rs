@@ -270,27 +270,38 @@ fn a_refused_burst_spaces_the_calls_unless_pacing_is_off() {
 }
 
 #[test]
-fn a_subject_that_ends_the_spacing_of_its_key_is_no_first_burst_of_that_key() {
-    let window = SlidingWindow::new(100, Nanos::from_secs(10), 100);
-    let mut leader = Leader::new(resource(LimitKind::SlidingWindow(window)));
-    leader.serve(6);
-    leader.refuse_burst();
-    assert!(leader.shared_rate().is_some_and(|rate| rate.rate < rate.estimate), "the key is spaced");
+fn a_subject_that_ends_the_spacing_of_its_key_is_no_evidence_against_that_key() {
+    // In the second case, the key has an earlier burst, which is too old to count when the last one comes.
+    for (has_earlier_burst, quiet_seconds) in [(false, 20), (true, 50)] {
+        let window = SlidingWindow::new(100, Nanos::from_secs(10), 100);
+        let mut leader = Leader::new(resource(LimitKind::SlidingWindow(window)));
+        if has_earlier_burst {
+            leader.refuse_burst();
+            leader.advance(Nanos::from_secs(20));
+        }
+        leader.serve(6);
+        leader.refuse_burst();
+        assert!(leader.shared_rate().is_some_and(|rate| rate.rate < rate.estimate), "the key is spaced");
 
-    leader.advance(Nanos::from_secs(2));
-    leader.serve(1);
-    for outcome in [CallOutcome::Ok, CallOutcome::Throttled].repeat(4) {
-        leader.advance(Nanos::from_millis(1_200));
-        let of_ann = Acquire { subject: label("ann"), ..Acquire::new(resource_name()) };
-        let permit = leader.acquire(of_ann).expect("a permit");
-        leader.release(permit, outcome, (outcome == CallOutcome::Throttled).then_some(Nanos::from_secs(1)));
+        leader.advance(Nanos::from_secs(2));
+        leader.serve(1);
+        for outcome in [CallOutcome::Ok, CallOutcome::Throttled].repeat(4) {
+            leader.advance(Nanos::from_millis(1_200));
+            let of_ann = Acquire { subject: label("ann"), ..Acquire::new(resource_name()) };
+            let permit = leader.acquire(of_ann).expect("a permit");
+            leader.release(
+                permit,
+                outcome,
+                (outcome == CallOutcome::Throttled).then_some(Nanos::from_secs(1)),
+            );
+        }
+        assert_eq!(leader.shared_rate(), None);
+
+        leader.advance(Nanos::from_secs(quiet_seconds));
+        leader.serve(6);
+        leader.refuse_burst();
+        assert_eq!(leader.shared_rate(), None, "after {quiet_seconds} s");
     }
-    assert_eq!(leader.shared_rate(), None);
-
-    leader.advance(Nanos::from_secs(20));
-    leader.serve(6);
-    leader.refuse_burst();
-    assert_eq!(leader.shared_rate(), None);
 }
 
 impl Leader {
