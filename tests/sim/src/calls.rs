@@ -300,7 +300,8 @@ impl Simulation {
     /// Delivers a reply to its caller, unless the call has timed out.
     pub(super) fn deliver_reply(&mut self, number: CallNumber, result: &Result<Reply, ReplicaError>) {
         let Some(open) = self.calls.open.remove(&number).filter(|open| open.is_awaited()) else { return };
-        self.trace.add_to_digest(&[self.now.0, TRACE_REPLY, number, u64::from(result.is_ok())]);
+        self.trace.add_to_digest(&[self.now.0, TRACE_REPLY, number]);
+        self.trace.add_bytes_to_digest(&tollgate_replica::entry::encode(result));
         if let (Some(op), Some(reply)) = (open.op, history::Reply::from_replica(result)) {
             self.trace
                 .log(self.now, || format!("{} hears (op {op}): {}", open.caller, describe_result(result)));

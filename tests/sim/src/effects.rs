@@ -79,6 +79,7 @@ impl Simulation {
         // The leader writes an entry as soon as it proposes it, so the first write marks the proposal.
         for entry in &batch.entries {
             self.history.propose(self.now, entry.index, entry.term);
+            self.trace.add_bytes_to_digest(&entry.data);
         }
         let installs_snapshot = batch.install.is_some();
         if let Some(node) = self.nodes.get_mut(&process.id) {

@@ -28,6 +28,11 @@ impl Trace {
         }
     }
 
+    /// Mixes encoded data into the digest.
+    pub fn add_bytes_to_digest(&mut self, bytes: &[u8]) {
+        self.add_to_digest(&[bytes.len() as u64, crc32fast::hash(bytes).into()]);
+    }
+
     /// Prints a line if printing is enabled. Otherwise the line is not built.
     pub fn log<D: Display>(&self, now: Nanos, line: impl FnOnce() -> D) {
         if self.prints_trace {

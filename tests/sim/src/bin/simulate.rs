@@ -64,6 +64,10 @@ struct Arguments {
     /// Does not shrink failing scenarios or save them as regression tests.
     #[arg(long)]
     no_minimise: bool,
+    /// Prints a digest of each seed's log entries and replies. A change that keeps all digests keeps the
+    /// behaviour.
+    #[arg(long)]
+    digests: bool,
 }
 
 fn main() -> ExitCode {
@@ -173,6 +177,9 @@ fn run_worker(next_seed: &AtomicU64, end: u64, totals: &Mutex<Totals>, arguments
             continue;
         }
         let outcome = run_seed(seed);
+        if arguments.digests {
+            println!("seed {seed} has digest {:016x}", outcome.trace_digest);
+        }
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
         totals.runs += 1;
         totals.operations += outcome.operations;
