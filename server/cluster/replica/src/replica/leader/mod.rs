@@ -223,24 +223,32 @@ impl<C> Leader<C> {
         let leader = node.known_leader(Role::NotLeader);
         self.forward_undelivered_permits(node);
 
-        // Calls that were not proposed had no effect.
-        let mut not_proposed = Vec::new();
-        not_proposed.extend(self.command_queue.into_callers());
-        not_proposed.extend(self.waiters.into_callers());
-        not_proposed.extend(self.sessions.into_callers());
-        not_proposed.extend(self.reads.into_callers());
+        // A command that was not proposed had no effect. The next leader may still commit the proposals.
+        let not_proposed = self
+            .command_queue
+            .into_calls()
+            .chain(self.waiters.into_calls())
+            .chain(self.sessions.into_calls());
+        let mut commands: Vec<_> =
+            not_proposed.map(|call| (call, ReplicaError::NotLeader { leader })).collect();
+        let mut registering = Vec::new();
+        for Proposal { calls, registration_callers, .. } in self.proposals {
+            commands.extend(calls.into_iter().flatten().map(|call| (call, ReplicaError::OutcomeUnknown)));
+            registering.extend(registration_callers.into_iter().flatten());
+        }
+        commands.sort_by_key(|(call, _)| call.number);
+        for (call, error) in commands {
+            node.reply(call.caller, Err(error));
+        }
+
+        let mut not_proposed = Vec::from_iter(self.reads.into_callers());
         not_proposed.extend(self.removal.map(|removal| removal.caller));
         not_proposed.extend(self.registrations.into_iter().filter_map(|(_, caller)| caller));
         for caller in not_proposed {
             node.reply(caller, Err(ReplicaError::NotLeader { leader }));
         }
-
-        // The next leader may still commit the proposals.
-        for Proposal { calls, registration_callers, .. } in self.proposals {
-            let callers = calls.into_iter().flatten().map(|call| call.caller);
-            for caller in callers.chain(registration_callers.into_iter().flatten()) {
-                node.reply(caller, Err(ReplicaError::OutcomeUnknown));
-            }
+        for caller in registering {
+            node.reply(caller, Err(ReplicaError::OutcomeUnknown));
         }
         if let Some(caller) = self.change.and_then(|change| change.caller) {
             node.reply(caller, Err(ReplicaError::OutcomeUnknown));

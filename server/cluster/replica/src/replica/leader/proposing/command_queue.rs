@@ -81,7 +81,7 @@ impl<C> CommandQueue<C> {
         self.queued.iter().map(|queued| &queued.command)
     }
 
-    pub fn into_callers(self) -> impl Iterator<Item = C> {
-        self.queued.into_iter().filter_map(|queued| queued.call).map(|call| call.caller)
+    pub fn into_calls(self) -> impl Iterator<Item = OpenCall<C>> {
+        self.queued.into_iter().filter_map(|queued| queued.call)
     }
 }

@@ -72,10 +72,10 @@ impl<C> Sessions<C> {
         })
     }
 
-    /// The callers of all requests that are parked.
-    pub fn into_callers(self) -> impl Iterator<Item = C> {
+    /// All requests that are parked.
+    pub fn into_calls(self) -> impl Iterator<Item = OpenCall<C>> {
         let parked_requests = self.by_worker.into_values().flat_map(|session| session.parked_requests);
-        parked_requests.map(|(_, call)| call.caller)
+        parked_requests.map(|(_, call)| call)
     }
 }
 

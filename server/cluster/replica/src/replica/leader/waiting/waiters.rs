@@ -226,11 +226,11 @@ impl<C> Waiters<C> {
         self.retries.pop_front().map(|retry| (retry.acquire, retry.call))
     }
 
-    /// The callers of all requests that are in the queue, or are held as retries.
-    pub fn into_callers(self) -> impl Iterator<Item = C> {
-        let retries = self.retries.into_iter().map(|retry| retry.call.caller);
+    /// All requests that are in the queue, or are held as retries.
+    pub fn into_calls(self) -> impl Iterator<Item = OpenCall<C>> {
+        let retries = self.retries.into_iter().map(|retry| retry.call);
         let queued_calls = self.queue.into_waiters().map(|waiter| waiter.caller);
-        retries.chain(queued_calls.map(|call| call.caller))
+        retries.chain(queued_calls)
     }
 
     /// Returns when the queue must next be checked, if no event triggers a check earlier.
