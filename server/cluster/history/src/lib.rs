@@ -12,11 +12,12 @@
 //! Requests wait only on the leader, so the leader writes the lengths of its queues to the log
 //! ([`QueueLength`]). Decision 25 in `docs/internals/decisions.md` gives the reasons.
 //!
-//! The [`audit`] log and the [`Tally`] are replicated in the same way.
+//! The [`audit`] log and the [`Tally`] are replicated in the same way. [`QuotaUsers`] and the [`ReleaseCache`] also follow from the log, but snapshots omit them.
 
 pub mod audit;
 mod busiest;
 mod quota_users;
+mod release_cache;
 mod series;
 mod tally;
 mod view;
@@ -30,6 +31,7 @@ use self::{
 };
 pub use self::{
     quota_users::QuotaUsers,
+    release_cache::ReleaseCache,
     series::Period,
     tally::Tally,
     view::{ConsumerView, HistoryView, ResourceView},

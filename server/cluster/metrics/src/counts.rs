@@ -11,10 +11,8 @@ use tollgate_limiter::{
     CallOutcome, CommandOutcome, CommandResult, Denial, FailureCause, Label, LimitName, Limiter, Nanos,
     PermitId, ResourceName,
 };
-use tollgate_replica::{
-    call::WorkReport,
-    replica::{CallSubject, EndedVendorCall},
-};
+use tollgate_monitor::EndedVendorCall;
+use tollgate_replica::{call::WorkReport, replica::CallSubject};
 
 use crate::{
     Metrics,

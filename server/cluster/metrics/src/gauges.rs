@@ -16,7 +16,8 @@ use std::{collections::BTreeSet, fmt};
 
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Unit};
 use tollgate_limiter::{FailureRate, Label, Nanos, PaceStatus, Resource, ResourceFigures, ResourceName};
-use tollgate_replica::{call::ProxyReport, handle::ReplicaHandle, members::NodeId, replica::Figures};
+use tollgate_monitor::{Figures, ProxyReport};
+use tollgate_replica::{handle::ReplicaHandle, members::NodeId};
 
 use self::{
     encoding::gauge,

@@ -16,12 +16,12 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 use futures_util::StreamExt;
 use tokio::sync::watch;
 use tollgate_limiter::{LogVersion, PermitId};
+use tollgate_monitor::Figures;
 use tollgate_replica::{
     backup::StateCopy,
     call::{Call, ReplicaError, Reply},
     handle::{ReplicaHandle, Status},
     members::NodeId,
-    replica::Figures,
     replies::{Replies, ReplyResult},
 };
 use tollgate_runtime::clock::Deadline;

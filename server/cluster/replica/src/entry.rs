@@ -4,12 +4,10 @@ use std::{convert::Infallible, sync::Arc};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 use tollgate_history::{QueueLength, audit::Actor};
-use tollgate_limiter::{Command, Founding, LogVersion, LostCalls, ResourceName, Stamp, WallTime};
+use tollgate_limiter::{Command, Founding, LogVersion, LostCalls, Stamp, WallTime};
+use tollgate_monitor::{ProxyId, ProxyRecord, WatchedProxy};
 
-use super::{
-    call::ProxyId,
-    members::{Incarnation, Member, NodeId},
-};
+use super::members::{Incarnation, Member, NodeId};
 
 /// The id of the only Raft group.
 pub const GROUP: u64 = 0;
@@ -54,21 +52,14 @@ pub enum Record {
     LostCalls(#[n(0)] LostCalls),
 }
 
-/// The log's record of a monitored proxy. It lets a new leader notice a missing proxy that has never reported
-/// to that leader.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct WatchedProxy {
-    /// For each vendor API that the proxy serves: its resource, and the id of the proxy's database if
-    /// deferred calls wait there.
-    #[n(0)]
-    pub upstreams: Vec<(ResourceName, Option<u64>)>,
-    /// Whether the proxy is expected to be running. After a clean shutdown, a proxy is monitored only because
-    /// it has left deferred calls or problems behind.
-    #[n(1)]
-    pub stays: bool,
-    /// The problems that a stopped proxy has left behind, until another proxy takes over.
-    #[cbor(n(2), default, skip_if = "Vec::is_empty")]
-    pub problems: Vec<crate::call::ProxyUpstream>,
+impl From<ProxyRecord> for Record {
+    fn from(record: ProxyRecord) -> Record {
+        match record {
+            ProxyRecord::Watch(id, proxy) => Record::WatchProxy(id, proxy),
+            ProxyRecord::Forget(id) => Record::ForgetProxy(id),
+            ProxyRecord::LostCalls(lost) => Record::LostCalls(lost),
+        }
+    }
 }
 
 /// The payload of a Raft log entry. Applying it first advances the time to its timestamp, then runs the

@@ -13,13 +13,13 @@ use std::{
 use raft::eraftpb::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tollgate_limiter::{LogVersion, Nanos, PermitId, Tokens, WallTime};
+use tollgate_monitor::Figures;
 use tollgate_runtime::fair_semaphore::FairSemaphore;
 
 use super::{
     backup::StateCopy,
     call::{Call, CallNumber, OpenCall, ReplicaError},
     members::{Members, NodeId},
-    replica::Figures,
     replies::{CancellationHandler, Replies, ReplyResult, ReplySender, replies},
 };
 

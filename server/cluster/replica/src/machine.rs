@@ -10,9 +10,9 @@ use tollgate_history::{
     audit::{self, Action, Actor, Audit},
 };
 use tollgate_limiter::{CommandOutcome, CommandResult, Limiter, LogVersion, WallTime};
+use tollgate_monitor::{Replicated, WatchedProxies};
 
 use super::{
-    call::ProxyId,
     chunked_buffer::ChunkedBuffer,
     entry::{Change, Entry, Record, Registration, check_log_version, decode_log_version, encode},
     members::{Member, Members, NodeId},
@@ -23,9 +23,6 @@ pub const FOUNDING_INDEX: u64 = 1;
 
 /// The term of the log entry at [`FOUNDING_INDEX`].
 pub const FOUNDING_TERM: u64 = 1;
-
-/// The proxies that should be running.
-pub type WatchedProxies = BTreeMap<ProxyId, crate::entry::WatchedProxy>;
 
 /// The replicated state. Cloning is cheap, because clones share all data that neither has modified.
 #[derive(Clone, Debug, Default)]
@@ -248,9 +245,9 @@ impl Machine {
         &self.members
     }
 
-    /// The proxies that the leader expects to report regularly.
-    pub fn proxies(&self) -> &WatchedProxies {
-        &self.proxies
+    /// The parts of the state that the monitor reads.
+    pub fn for_monitor(&self) -> Replicated<'_> {
+        Replicated { limiter: &self.limiter, proxies: &self.proxies, tally: &self.tally, audit: &self.audit }
     }
 
     /// The voters. During a joint configuration, these are the incoming voters.

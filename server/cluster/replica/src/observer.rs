@@ -1,15 +1,16 @@
 //! The interface through which a replica reports events to monitoring. It never influences the replica's
 //! behaviour.
 //!
-//! Monitoring also receives [`Progress`] on every tick, and can request [`Figures`](crate::replica::Figures)
+//! Monitoring also receives [`Progress`] on every tick, and can request [`Figures`](tollgate_monitor::Figures)
 //! at any time.
 
 use tollgate_limiter::{Label, Limiter, Nanos, ResourceName, apply::Totals};
+use tollgate_monitor::EndedVendorCall;
 
 use crate::{
     call::{ReplicaError, Reply, WorkReport},
     handle::Status,
-    replica::{CallSubject, EndedVendorCall},
+    replica::CallSubject,
 };
 
 /// Receives events from a running replica. The driver calls it on the thread that grants permits, so it must

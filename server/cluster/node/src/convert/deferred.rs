@@ -11,8 +11,8 @@ use tollgate_definitions::{
     text::visible,
 };
 use tollgate_limiter::{Nanos, ResourceName};
+use tollgate_monitor::{DeadLetter, DeferredCalls, Import, ImportChange, ProxyRequest};
 use tollgate_proto::v1;
-use tollgate_replica::call::{DeadLetter, DeferredCalls, Import, ImportChange, ProxyRequest};
 
 use super::overview::{DETAIL_BYTES_MAX, plain_text};
 

@@ -1,8 +1,8 @@
 //! Converts the leader's observations about waits and denials into wire types.
 
 use tollgate_definitions::message::duration;
+use tollgate_monitor::{Blocked, Blocker, Delays, StoppedConsumer};
 use tollgate_proto::v1;
-use tollgate_replica::call::{Blocked, Blocker, Delays, StoppedConsumer};
 
 /// Converts the statistics of how long recent requests waited for a permit, and how long their vendor calls
 /// took.

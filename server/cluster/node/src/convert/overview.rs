@@ -14,8 +14,8 @@ use tollgate_definitions::{
     text::visible,
 };
 use tollgate_limiter::{CallGroup, FailureCause, Label, LostCalls, Nanos, RefreshClaim, ResourceName};
+use tollgate_monitor::{ProxyReport, ProxyUpstream};
 use tollgate_proto::v1;
-use tollgate_replica::call::{ProxyReport, ProxyUpstream};
 
 use super::deferred;
 

@@ -11,12 +11,13 @@ use tollgate_limiter::{
     BudgetFigures, CallCounts, CallGroup, CounterFigures, HeldSlot, Label, LimitFigures, NANOS_PER_SECOND,
     RecentCalls, ResourceName, ResourceUsage,
 };
+use tollgate_monitor::{Delays, ProxyReport, ProxyUpstream, Troubles};
 use tollgate_presentation::{
     overview::{GONE, STRANDED, TENANTS_FAIL},
     text::{duration::human, thousands},
 };
 use tollgate_proto::v1;
-use tollgate_replica::call::{Delays, ProxyReport, ProxyUpstream, Query, Troubles};
+use tollgate_replica::call::Query;
 
 use super::{
     budget::{budget_figures, consumer_figures},

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tollgate_definitions::message::Invalid;
 use tollgate_limiter::{Command, CommandOutcome, RefreshConflict};
+use tollgate_monitor::ProxyRequest;
 use tollgate_proto::v1::{self, overview_service_server::OverviewService};
-use tollgate_replica::call::{Call, ProxyRequest, Reply};
+use tollgate_replica::call::{Call, Reply};
 use tonic::{Request, Response, Status};
 
 use super::rpc::{finish_rpc, timeout};

@@ -3,8 +3,8 @@
 
 use tollgate_definitions::message::duration;
 use tollgate_limiter::{ResourceName, Token};
+use tollgate_monitor::{ProxyReport, ProxyUpstream};
 use tollgate_proto::v1::{self, ProxyOverview};
-use tollgate_replica::call::{ProxyReport, ProxyUpstream};
 
 use crate::convert::{
     deferred::{ErrorMessages, calls_to_wire},

@@ -13,6 +13,9 @@ use std::{
 use tollgate_definitions::message::duration;
 use tollgate_history::{QuotaUsers, Tally, audit::Audit};
 use tollgate_limiter::{ClusterTime, RecentCalls, ResourceFigures, ResourceName, ResourcesCopy, Token};
+use tollgate_monitor::{
+    Activity, Blocker, Delays, Figures, ProxyReport, QueueSummary, ReachedBound, Troubles,
+};
 use tollgate_presentation::{
     alerts::{FullLimit, Quota},
     health::STORAGE_FULL,
@@ -21,10 +24,6 @@ use tollgate_presentation::{
 use tollgate_proto::v1::{
     ConsumerFigures, ExpiredLeases, GetResourceUsageResponse, GrantState, InstancesOverview,
     ResourceOverview, StoppedConsumer,
-};
-use tollgate_replica::{
-    call::{Activity, Blocker, Delays, ProxyReport, QueueSummary, ReachedBound, Troubles},
-    replica::Figures,
 };
 
 use super::{

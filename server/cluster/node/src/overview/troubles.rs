@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::ResourceName;
-use tollgate_replica::call::{ProxyReport, ProxyUpstream};
+use tollgate_monitor::{ProxyReport, ProxyUpstream};
 
 /// Whether `upstream` serves the template of `instance`, and has a problem of its own or with that instance's
 /// tenant.

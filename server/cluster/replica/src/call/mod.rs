@@ -2,9 +2,6 @@
 //! and over the stream on which a follower forwards calls to the leader. Like log entries, they are encoded
 //! by `minicbor` with numbered fields.
 
-mod activity;
-mod deferred;
-mod delays;
 mod error;
 mod heartbeat;
 mod open;
@@ -17,14 +14,10 @@ use std::{fmt, sync::Arc};
 use minicbor::{Decode, Encode};
 use tollgate_history::audit::{Action, Actor};
 use tollgate_limiter::{Command, JobId, LogVersion, Nanos, Priority, RequestId, SessionId, TokenId};
+use tollgate_monitor::{ProxyReport, ProxyRequest};
 
 pub(crate) use self::open::Worker;
 pub use self::{
-    activity::{
-        Activity, FailedCalls, ProxyId, ProxyReport, ProxyUpstream, QueueSummary, ReachedBound, Troubles,
-    },
-    deferred::{DeadLetter, DeferredCalls, Import, ImportChange, ProxyRequest},
-    delays::{Blocked, Blocker, Delays, Durations, ExpiredLeases, StoppedConsumer},
     error::{FullQueue, MemberRefusal, ReplicaError},
     heartbeat::Heartbeat,
     open::{CallNumber, OpenCall},
@@ -106,7 +99,7 @@ pub enum Call {
     /// address.
     #[n(16)]
     Admit(#[n(0)] Member),
-    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`] for a few seconds. The
+    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`](tollgate_monitor::Activity) for a few seconds. The
     /// log records only which proxies should be running, and the backlogs and problems that they may leave
     /// behind.
     #[n(12)]

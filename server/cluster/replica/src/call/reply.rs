@@ -6,8 +6,9 @@ use tollgate_limiter::{
     CacheStatus, ClusterTime, CommandOutcome, CommandResult, Denial, FeedbackRules, LogVersion, Nanos,
     PermitId, ResourceUsage, StoredResource, WorkEstimate, WorkRejection,
 };
+use tollgate_monitor::{Activity, ProxyRequest, Troubles};
 
-use super::{Activity, MemberRefusal};
+use super::MemberRefusal;
 use crate::members::{Member, NodeId};
 
 /// The reply to a call. It is moved many times, so large parts are boxed.
@@ -41,7 +42,7 @@ pub enum Reply {
     /// The reply to [`Query::Usage`](super::Query::Usage): the usage, which is `None` if the resource does
     /// not exist, and the resource's failed calls and proxy reports.
     #[n(3)]
-    Usage(#[n(0)] Option<Box<ResourceUsage>>, #[n(1)] Option<Box<super::Troubles>>),
+    Usage(#[n(0)] Option<Box<ResourceUsage>>, #[n(1)] Option<Box<Troubles>>),
     /// The reply to [`Query::Cluster`](super::Query::Cluster) and
     /// [`Query::ClusterHere`](super::Query::ClusterHere).
     #[n(4)]
@@ -71,7 +72,7 @@ pub enum Reply {
     /// The reply to [`Call::ReportProxy`](super::Call::ReportProxy) if people have asked the proxy to resend
     /// failed calls or to change an import.
     #[n(22)]
-    ProxyListedWith(#[n(0)] Vec<super::ProxyRequest>),
+    ProxyListedWith(#[n(0)] Vec<ProxyRequest>),
     /// The reply to [`Call::AskProxies`](super::Call::AskProxies): whether a proxy will get the request.
     #[n(23)]
     ProxiesAsked(#[n(0)] bool),

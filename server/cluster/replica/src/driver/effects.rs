@@ -7,6 +7,7 @@ use std::sync::{
 
 use tokio::sync::{mpsc::UnboundedSender, watch};
 use tollgate_limiter::Limiter;
+use tollgate_monitor::CircuitLog;
 use tollgate_runtime::clock;
 
 use super::{
@@ -20,9 +21,7 @@ use super::{
         replica::{Effect, Replica},
         replies::{Delivery, ReplySender},
     },
-    Batches,
-    circuit_log::CircuitLog,
-    log_changes,
+    Batches, log_changes,
     planner::Planner,
     snapshot,
 };

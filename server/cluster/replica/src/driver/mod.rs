@@ -4,7 +4,6 @@
 //! Each iteration of `Driver::run` waits for one event, handles all other events that have arrived, and then
 //! flushes the replica. So calls that arrive together can share one log entry and one disk write.
 
-mod circuit_log;
 mod disk;
 mod effects;
 mod log_changes;

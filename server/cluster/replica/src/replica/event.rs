@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::Message;
 use tollgate_limiter::{
-    Acquire, CallOutcome, CircuitChange, Command, FailureCause, Limiter, Nanos, PermitId, QueuedAhead,
-    ResourceName, Stamp, Work,
+    Acquire, CircuitChange, Command, Limiter, PermitId, QueuedAhead, ResourceName, Stamp, Work,
 };
 
 use crate::{
@@ -116,21 +115,6 @@ impl EstimateJob {
     pub fn run(&self) -> Reply {
         Reply::Estimate(Box::new(self.limiter.estimate(self.stamp, &self.work, &self.ahead)))
     }
-}
-
-/// A call to a vendor that has ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EndedVendorCall {
-    /// The resource of the call.
-    pub resource: ResourceName,
-    /// The permit used for the call, if known.
-    pub permit: Option<PermitId>,
-    /// The outcome of the call.
-    pub outcome: CallOutcome,
-    /// Why the call failed, if the vendor, the network or the credential caused the failure.
-    pub cause: Option<FailureCause>,
-    /// How long the permit was held. `None` if the call was reported without releasing its permit.
-    pub held_for: Option<Nanos>,
 }
 
 /// What a call to the cluster asked for, in as much detail as the metrics need.

@@ -11,8 +11,8 @@
 //! * [`calls`] receives new calls, [`role`] begins and ends the leader, and [`status`] describes the replica.
 //! * [`leader`]: decides calls, proposes entries and replies.
 //! * [`node`]: Raft, the state machine and the cluster clock.
-//! * [`access`] authorises calls by their token, and [`monitoring`] keeps statistics.
-//! * [`event`] defines the events and effects, and [`release_cache`] remembers recently released permits.
+//! * [`access`] authorises calls by their token.
+//! * [`event`] defines the events and effects, and [`applied`] shows the applied entries to the simulator.
 //!
 //! # Guarantees
 //!
@@ -22,12 +22,11 @@
 //! **Invariant:** a leader replies to no call before it has applied the first entry of its own term.
 
 mod access;
+mod applied;
 mod calls;
 mod event;
 mod leader;
-mod monitoring;
 mod node;
-mod release_cache;
 mod role;
 mod status;
 
@@ -38,8 +37,8 @@ use tollgate_limiter::{DefaultLabels, LogVersion, Nanos, PermitId};
 use tollgate_runtime::clock::ClockReading;
 
 pub use self::{
-    event::{CallSubject, Effect, EndedVendorCall, EstimateJob, Event},
-    monitoring::{Applied, ApplyObserver, Figures},
+    applied::{Applied, ApplyObserver},
+    event::{CallSubject, Effect, EstimateJob, Event},
 };
 use self::{leader::Leader, node::ReplicaState};
 use crate::{
@@ -104,7 +103,7 @@ impl<C> Replica<C> {
     /// Registers a callback for every entry that this node applies from now on. Installing a snapshot does
     /// not call it, so indexes can have gaps.
     pub fn observe_applied(&mut self, apply_observer: ApplyObserver) {
-        self.node.monitor.apply_observer = Some(apply_observer);
+        self.node.apply_observer = Some(apply_observer);
     }
 
     /// Handles an event. `now` is what this node's clocks show.

@@ -1,11 +1,10 @@
 //! What the driver and the simulator can read from a replica. Nothing here changes it.
 
-use std::collections::BTreeSet;
-
 use tollgate_limiter::Nanos;
+use tollgate_monitor::Figures;
 use tollgate_runtime::clock::ClockReading;
 
-use super::{Figures, Replica, leader::Leader, node::view::Role};
+use super::{Replica, leader::Leader, node::view::Role};
 use crate::{backup::StateCopy, call::ClusterView, handle::Status, machine::Machine};
 
 impl<C> Replica<C> {
@@ -90,35 +89,7 @@ impl<C> Replica<C> {
 
     /// Returns a copy of the current statistics of all resources.
     pub fn figures(&self, now: ClockReading) -> Figures {
-        let node = &self.node;
-        let queue_time = node.queue_time(now);
-        let mut figures = Figures {
-            resources: node.machine.limiter().copy_resources(queue_time.stamp),
-            waiting: Vec::new(),
-            jobs: Vec::new(),
-            stopped_consumers: BTreeSet::new(),
-            reached_bounds: Vec::new(),
-            tally: node.machine.tally().clone(),
-            audit: node.machine.audit().clone(),
-            denying: BTreeSet::new(),
-            quota_users: node.monitor.quota_users.clone(),
-            now: queue_time.stamp.cluster,
-            proxies: Vec::new(),
-        };
-        if let Some(leader) = &self.leader {
-            figures.waiting = leader.waiting_by_resource(queue_time);
-            figures.jobs = leader.jobs_by_resource(queue_time);
-            for (resource, stopped) in leader.stopped_consumers.iter() {
-                figures
-                    .stopped_consumers
-                    .insert((node.machine.limiter().series_name(resource).clone(), stopped.consumer.clone()));
-            }
-            let denying = node.monitor.delays.iter().filter(|(_, delays)| delays.denies_direct_calls());
-            figures.denying =
-                denying.map(|(name, _)| node.machine.limiter().series_name(name).clone()).collect();
-            figures.reached_bounds = leader.reached_bounds.reported();
-            figures.proxies = leader.proxy_reports(node, now.monotonic, |_| true);
-        }
-        figures
+        let queue = self.leader.as_ref().map(Leader::queue);
+        self.node.monitor.figures(self.node.machine.for_monitor(), queue, self.node.queue_time(now))
     }
 }

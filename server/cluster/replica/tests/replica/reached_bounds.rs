@@ -1,7 +1,8 @@
 //! The leader reports a bound on stored state once requests have failed at it for a minute.
 
 use tollgate_limiter::*;
-use tollgate_replica::call::{Call, Query, ReachedBound, Reply};
+use tollgate_monitor::ReachedBound;
+use tollgate_replica::call::{Call, Query, Reply};
 
 use crate::{builders::*, cluster::Cluster};
 

@@ -13,9 +13,9 @@ mod ownership;
 
 use std::sync::Arc;
 
+use tollgate_history::ReleaseCache;
 use tollgate_limiter::{Acquire, Command, Release, Renew, ResourceName, Token, TokenId, WallTime};
 
-use super::release_cache::ReleaseCache;
 use crate::{
     call::{Call, Permission, Query, ReplicaError, Reply},
     machine::Machine,

@@ -8,10 +8,15 @@
 use raft::eraftpb::Entry as RaftEntry;
 use tollgate_control::Controller;
 use tollgate_limiter::{Command, CommandOutcome, CommandResult, Nanos};
+use tollgate_monitor::Decided;
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
 
-use super::{Leader, proposing::Proposal};
+use super::{
+    Leader,
+    monitoring::{report_circuits_and_uncounted_limits, report_vendor_calls},
+    proposing::Proposal,
+};
 use crate::{
     call::{MemberChange, MemberRefusal, OpenCall, ReplicaError, Reply},
     fatal::Fatal,
@@ -85,24 +90,15 @@ impl<C> Leader<C> {
         self.report_to_queue(node, entry, &applied.results, &freed_capacity);
         self.drop_outdated_job_forecasts(node, &entry.commands, &applied.results);
 
-        // Only the node that proposed the entry reports its calls, so that the metrics do not count them on
-        // every node.
         if proposal.is_some() {
-            for observation in node.monitor.record_vendor_calls(entry, &applied.results, &node.releases) {
-                node.observe(observation);
-            }
+            report_vendor_calls(node, &entry.commands, &applied.results);
+            self.call_times.record(&entry.commands, &applied.results, &node.releases);
         }
         if !node.is_old_entry(committed.index) {
             report_circuits_and_uncounted_limits(node);
         }
         if let Some(proposal) = proposal {
             self.reply_to_callers(node, proposal, &mut applied, now);
-            if let Some(late_permits) = node.monitor.record_late_permits(node.machine.limiter()) {
-                node.observe(late_permits);
-            }
-            for lease in node.machine.limiter().expired_leases() {
-                node.monitor.delays.record_expired_lease(lease);
-            }
             self.run_controller(node);
         }
         node.finish_commands(applied);
@@ -221,25 +217,19 @@ impl<C> Leader<C> {
             denial.waiting_ahead = self.waiters.queue.waiting_ahead(acquire, denial, node.machine.limiter());
         }
         if let CallSubject::Acquire(acquire) = &about {
-            self.stopped_consumers.record(acquire, &result, &call);
-            if let Err(error) = &*result {
-                self.reached_bounds.record(acquire, error, node.machine.limiter(), now.monotonic);
-            }
+            let decided = Decided {
+                acquire,
+                result: &result,
+                waited: call.waited,
+                may_wait: call.may_wait(),
+                asks_again: call.asks_again(),
+                is_job: call.job().is_some(),
+            };
+            node.monitor.record_decision(&decided, node.machine.limiter(), now.monotonic);
             self.update_job(node, acquire, &call, &mut result, now);
         }
-        node.monitor.delays.record_result(&about, &result, &call);
         let result = Ok(Reply::Command { result, waited: call.waited });
         node.effects.push(Effect::Reply { caller: call.caller, result, about });
-    }
-}
-
-/// Reports the circuit breakers that the last applied entry opened or closed. Also reports limits that count
-/// nothing, such as a limit on LLM tokens whose calls state no amount.
-fn report_circuits_and_uncounted_limits<C>(node: &mut ReplicaState<C>) {
-    let changes = node.machine.limiter().circuit_changes().iter().cloned();
-    node.effects.extend(changes.map(|change| Effect::CircuitChanged(Box::new(change))));
-    for limit in node.machine.limiter().uncounted_limits().to_vec() {
-        node.observe(Observation::Uncounted(Box::new(limit)));
     }
 }
 

@@ -16,7 +16,7 @@
 //! * [`late_attempts`] gives back the permits of attempts that their clients have abandoned.
 //! * [`membership`] adds, promotes and removes members, advances upgrades, and hands over leadership.
 //! * [`closing`] records that the cluster requires tokens.
-//! * [`proxies`] tracks which proxies run.
+//! * [`monitoring`] feeds the monitor, and writes its records to the log.
 //! * [`wall_step`] lets the wall time follow corrected clocks.
 //!
 //! # The end of a term
@@ -31,20 +31,18 @@ mod closing;
 mod dispatch;
 mod late_attempts;
 mod membership;
+mod monitoring;
 mod planning;
 mod proposing;
-mod proxies;
-mod reached_bounds;
 mod reads;
 mod sessions;
-mod stopped_consumers;
 mod waiting;
 mod wall_step;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use tollgate_control::Controller;
-use tollgate_limiter::{Command, LogVersion, PermitId, ResourceName};
+use tollgate_limiter::{Command, LogVersion, PermitId};
 use tollgate_runtime::clock::ClockReading;
 
 use self::{
@@ -52,12 +50,9 @@ use self::{
     late_attempts::LateAttempts,
     membership::{DiskLag, PendingChange, RequestedRemoval},
     proposing::{CommandQueue, Proposal},
-    proxies::Proxies,
-    reached_bounds::ReachedBounds,
     reads::Reads,
     sessions::Sessions,
-    stopped_consumers::StoppedConsumers,
-    waiting::Waiters,
+    waiting::{CallTimes, Waiters},
     wall_step::WallStep,
 };
 use super::{
@@ -68,9 +63,6 @@ use crate::{call::ReplicaError, entry::Registration};
 
 /// The maximum number of queued commands and queries. Further calls wait in the handle's queue.
 const QUEUED_MAX: usize = 8_192;
-
-/// Ticks between two checks for proxies that have stopped reporting.
-const SWEEP_TICKS: u64 = 20;
 
 /// One term of this node as the leader. Its methods borrow the [`ReplicaState`] for the state that outlasts
 /// the term.
@@ -94,8 +86,6 @@ pub struct Leader<C> {
     sessions: Sessions<C>,
     /// Decides to pause or slow down a resource when its vendor refuses or fails calls.
     controller: Controller,
-    /// The latest reports of the running proxies.
-    proxies: Proxies,
     /// The callers of administrative changes, for the audit log.
     attribution: Attribution,
     proposals: VecDeque<Proposal<C>>,
@@ -109,10 +99,7 @@ pub struct Leader<C> {
     is_closing: bool,
     disk_lag: DiskLag,
     wall_step: WallStep,
-    pub(super) stopped_consumers: StoppedConsumers,
-    pub(super) reached_bounds: ReachedBounds,
-    /// The waiting deferred calls of each resource, as of the last sweep of the proxies.
-    backlogs: BTreeMap<ResourceName, u64>,
+    call_times: CallTimes,
 }
 
 impl<C> Leader<C> {
@@ -128,7 +115,6 @@ impl<C> Leader<C> {
             late_attempts: LateAttempts::default(),
             sessions: Sessions::default(),
             controller: Controller::default(),
-            proxies: Proxies::default(),
             attribution: Attribution::default(),
             proposals: VecDeque::new(),
             registrations: Vec::new(),
@@ -136,9 +122,7 @@ impl<C> Leader<C> {
             is_closing: false,
             disk_lag: DiskLag::default(),
             wall_step: WallStep::NotNeeded,
-            stopped_consumers: StoppedConsumers::default(),
-            reached_bounds: ReachedBounds::default(),
-            backlogs: BTreeMap::new(),
+            call_times: CallTimes::default(),
         }
     }
 
@@ -195,6 +179,7 @@ impl<C> Leader<C> {
         self.check_session_timeouts(node, now);
         self.sample_queues_if_due(node, now);
         self.waiters.queue.sweep_jobs(now.monotonic);
+        self.call_times.tick(now.monotonic);
         self.advance_upgrade(node);
         self.close_if_all_require_tokens(node);
         self.step_wall_back_if_due(node, now);
@@ -203,12 +188,7 @@ impl<C> Leader<C> {
         self.propose_after_change(node);
         self.transfer_if_disk_is_low(node);
         self.transfer_if_disk_is_slow(node, now.monotonic);
-        if node.ticks.is_multiple_of(SWEEP_TICKS) {
-            self.sweep_proxies(node, now.monotonic);
-            self.count_backlogs(node, now.monotonic);
-            self.stopped_consumers.refresh(node.machine.limiter(), node.stamp(now));
-            self.reached_bounds.sweep(node.machine.limiter(), now.monotonic);
-        }
+        self.sweep_monitor_if_due(node, now);
     }
 
     /// Passes the queued commands and queries to Raft, and a transfer of leadership that is due.
@@ -222,6 +202,7 @@ impl<C> Leader<C> {
     pub fn step_down(self, node: &mut ReplicaState<C>) {
         let leader = node.known_leader(Role::NotLeader);
         self.forward_undelivered_permits(node);
+        node.monitor.step_down();
 
         // A command that was not proposed had no effect. The next leader may still commit the proposals.
         let not_proposed = self

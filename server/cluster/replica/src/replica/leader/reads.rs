@@ -8,14 +8,14 @@
 use std::collections::VecDeque;
 
 use raft::ReadState;
-use tollgate_limiter::{ResourceName, TokenId};
+use tollgate_limiter::TokenId;
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
 
 use super::Leader;
 use crate::{
-    call::{Activity, Query, Reply, Troubles},
-    replica::{access::EarlyReply, monitoring::activity, node::ReplicaState},
+    call::{Query, Reply},
+    replica::{access::EarlyReply, node::ReplicaState},
 };
 
 /// The maximum number of rounds in flight in which a quorum confirms that this node still leads. Further
@@ -165,13 +165,14 @@ impl<C> Leader<C> {
                 let mut usage =
                     limiter.usage(stamp, &name, scope_value.as_ref(), counters_max, HELD_SLOTS_MAX);
                 if let Some(usage) = &mut usage {
-                    activity::add_waiting(usage, &self.waiters.queue, limiter, queue_time);
+                    tollgate_monitor::add_waiting(usage, self.queue(), limiter, queue_time);
                     usage.storage_full = node.disk_is_low;
                     usage.wall_lead = node.wall_lead(now);
                     node.access().hide_foreign_permits(&mut usage.held, token);
                 }
-                let delays_and_failures = self.troubles(node, &name, queue_time);
-                Reply::Usage(usage.map(Box::new), Some(Box::new(delays_and_failures)))
+                let troubles =
+                    node.monitor.troubles(&name, node.machine.for_monitor(), self.queue(), queue_time);
+                Reply::Usage(usage.map(Box::new), Some(Box::new(troubles)))
             }
             Query::History { period, resource, within } => {
                 // The history counts a template's instances under the name of the template.
@@ -189,37 +190,18 @@ impl<C> Leader<C> {
                 let rules = node.releases.feedback_rules(&target, limiter).unwrap_or_default();
                 Reply::FeedbackRules(Box::new(rules))
             }
-            Query::Activity => Reply::Activity(Box::new(self.activity(node, queue_time))),
+            Query::Activity => {
+                let state = node.machine.for_monitor();
+                Reply::Activity(Box::new(node.monitor.activity(
+                    state,
+                    self.queue(),
+                    node.disk_is_low,
+                    queue_time,
+                )))
+            }
             // The driver computes an estimate in the background, so the reply comes later.
             Query::Estimate(work) => return self.plan(node, work, queue_time, caller),
         };
         node.reply(caller, Ok(reply));
-    }
-
-    fn activity(&self, node: &ReplicaState<C>, queue_time: QueueTime) -> Activity {
-        let mut delays = node.monitor.delays_by_resource(&self.waiters.queue, queue_time);
-        for (resource, stopped) in self.stopped_consumers.iter() {
-            delays.entry(resource.clone()).or_default().stopped_consumers.push(stopped.clone());
-        }
-        Activity {
-            unresolved: self.proxies.unresolved_problems(queue_time.monotonic),
-            storage_full: node.disk_is_low,
-            reached_bounds: self.reached_bounds.reported(),
-            queues: activity::queue_summaries(&self.waiters.queue, queue_time),
-            delays,
-            proxies: self.proxy_reports(node, queue_time.monotonic, |_| true),
-        }
-    }
-
-    /// Returns the recent delays and failures of a resource, and the reports of its proxies.
-    fn troubles(&self, node: &ReplicaState<C>, name: &ResourceName, queue_time: QueueTime) -> Troubles {
-        let reports = self.proxy_reports(node, queue_time.monotonic, |served| {
-            served == name || served.is_template_for(name)
-        });
-        let mut delays = node.monitor.delays_of(name, &self.waiters.queue, queue_time);
-        let stopped_here = self.stopped_consumers.iter().filter(|(resource, _)| *resource == name);
-        delays.stopped_consumers = stopped_here.map(|(_, stopped)| stopped.clone()).collect();
-        let calls = node.machine.tally().recent_calls(name, queue_time.stamp.cluster);
-        Troubles::new(name, calls, reports.iter().filter_map(|report| report.about(name)).collect(), delays)
     }
 }

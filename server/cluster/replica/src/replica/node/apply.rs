@@ -9,7 +9,7 @@ use raft::{
     StateRole,
     eraftpb::{ConfChangeV2, Entry as RaftEntry, EntryType},
 };
-use tollgate_history::audit::Actor;
+use tollgate_history::{ReleaseCache, audit::Actor};
 use tollgate_limiter::{Command, CommandResult, Nanos, ResourceName, WallTime};
 use tollgate_runtime::clock::ClockReading;
 
@@ -21,7 +21,7 @@ use crate::{
     machine::Registered,
     members::Members,
     observer::Observation,
-    replica::{Applied, Effect, release_cache::ReleaseCache},
+    replica::{Applied, Effect},
 };
 
 /// What a committed log entry holds.
@@ -94,15 +94,14 @@ impl<C> ReplicaState<C> {
 
         // Read the state that the entry is about to change.
         let members_before = self.machine.members().clone();
-        let released_permit_holders = ReleaseCache::holders(entry, self.machine.limiter());
+        let released_permit_holders = ReleaseCache::holders(&entry.commands, self.machine.limiter());
 
         let mut results = std::mem::take(&mut self.results);
         let mut registered = Vec::new();
         self.machine.apply((index, term), entry, &mut results, &mut registered);
 
-        let limiter = self.machine.limiter();
-        self.monitor.quota_users.record(limiter.now().cluster, limiter.quota_changes());
-        self.releases.record(entry, &results, released_permit_holders);
+        self.monitor.record_quota_use(self.machine.limiter());
+        self.releases.record(&entry.commands, &results, released_permit_holders);
         self.notify_apply_observer(committed, Some(entry), &results);
         let arrived_at = self.arrivals.take(index).unwrap_or(now.boot);
         self.update_clock(entry, index, term, arrived_at);
@@ -116,7 +115,7 @@ impl<C> ReplicaState<C> {
         self.results = applied.results;
         self.results.clear();
         for resource in applied.removed_resources {
-            self.monitor.delays.forget(&resource);
+            self.monitor.forget(&resource);
             self.observe(Observation::ResourceGone(resource));
         }
         if *self.machine.members() != applied.members_before {
@@ -136,9 +135,10 @@ impl<C> ReplicaState<C> {
         entry: Option<&Entry>,
         answers: &[CommandResult],
     ) {
-        let RaftEntry { index, term, .. } = *committed;
-        let digest = self.machine.digest();
-        self.monitor.notify_apply_observer(Applied { index, term, entry, answers, digest });
+        if let Some(observer) = &mut self.apply_observer {
+            let RaftEntry { index, term, .. } = *committed;
+            observer(Applied { index, term, entry, answers, digest: self.machine.digest() });
+        }
     }
 
     /// Sets this node's cluster clock from the entry that was just applied.

@@ -27,7 +27,9 @@ pub mod view;
 use std::collections::{BTreeMap, VecDeque};
 
 use raft::{RawNode, StateRole, eraftpb::Entry as RaftEntry};
+use tollgate_history::ReleaseCache;
 use tollgate_limiter::{CommandResult, Stamp};
+use tollgate_monitor::Monitor;
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
 
@@ -35,10 +37,7 @@ use self::{
     arrivals::ArrivalTimes, peers::PeerState, ready::Writes, snapshots::Snapshots, stall::StallDetector,
     transfer::LeadershipTransfer,
 };
-use super::{
-    CallSubject, ELECTION_TICKS, Effect, ReplicaConfig, access::Access, monitoring::Monitor,
-    release_cache::ReleaseCache,
-};
+use super::{ApplyObserver, CallSubject, ELECTION_TICKS, Effect, ReplicaConfig, access::Access};
 use crate::{
     call::{MemberRefusal, ReplicaError, Reply},
     cluster_time::ClusterClock,
@@ -80,6 +79,7 @@ pub struct ReplicaState<C> {
     pub clock: ClusterClock,
     pub releases: ReleaseCache,
     pub monitor: Monitor,
+    pub apply_observer: Option<ApplyObserver>,
     /// The effects that the driver has not collected yet.
     pub effects: Vec<Effect<C>>,
     pub writes: Writes,
@@ -131,6 +131,7 @@ impl<C> ReplicaState<C> {
             raw,
             machine,
             monitor: Monitor::default(),
+            apply_observer: None,
             digests,
             transfer: None,
             writes: Writes::default(),
@@ -198,7 +199,7 @@ impl<C> ReplicaState<C> {
 
     /// Runs the periodic work of every role.
     pub fn finish_tick(&mut self, now: ClockReading) {
-        self.monitor.delays.tick(now.monotonic);
+        self.monitor.tick(now.monotonic);
         self.time_out_snapshot_transfers();
         self.check_progress(now.monotonic);
         if self.ticks.is_multiple_of(BEAT_TICKS) {

@@ -86,10 +86,11 @@ impl<C> Leader<C> {
             }
             Call::Query(query) => self.reads.queue(Read::Query(query, token), open.caller),
             Call::ReportProxy(report) => {
-                self.receive_proxy_report(node, *report, token, open.caller, now.monotonic)
+                let reply = self.receive_proxy_report(node, *report, token, now.monotonic);
+                node.reply(open.caller, reply);
             }
             Call::AskProxies(request) => {
-                let is_queued = self.proxies.queue_request(&request, now.monotonic);
+                let is_queued = node.monitor.ask_proxies(&request, now.monotonic);
                 node.reply(open.caller, Ok(Reply::ProxiesAsked(is_queued)));
             }
             // Allow a leadership transfer even when disk space is low: it writes nothing to this disk, and
@@ -101,19 +102,14 @@ impl<C> Leader<C> {
             // All remaining calls write to the log.
             _ if node.disk_is_low => node.reply(open.caller, Err(ReplicaError::StorageFull)),
             Call::Command { command, attempt, wait, session } => {
-                node.monitor.delays.record_command_after_expiry(&command);
+                let begins_wait = attempt <= 1 && wait.is_some_and(|wait| !wait.asks_again);
+                node.monitor.record_arrival(&command, begins_wait);
                 open.token = token;
                 open.is_retry = attempt > 1;
                 open.attempt = attempt;
                 if let Some(wait) = wait {
                     open.begin_wait(wait, now.monotonic);
                     self.waiters.open.track_outside_queue(open.number, team);
-                    if let Command::Acquire(acquire) = &command
-                        && !wait.asks_again
-                        && !open.is_retry
-                    {
-                        node.monitor.delays.record_readiness_to_wait(acquire);
-                    }
                 }
                 let worker = session.map(|session| Worker { team, session });
                 self.queue_client_command(node, command, worker, open, now);

@@ -5,7 +5,6 @@
 //! * [`packing`]: chooses the entry's commands; [`proposal`] keeps the entry until it is applied.
 //! * [`backdated_grants`]: grants the waiting requests for which capacity became available between two
 //!   entries.
-//! * [`queue_samples`]: adds the lengths of the waiting queues, for the history.
 //!
 //! Each entry carries `wall_at_most`, an upper bound on the wall time, from which the length of a later
 //! outage is measured.
@@ -14,7 +13,6 @@ mod backdated_grants;
 mod command_queue;
 mod packing;
 mod proposal;
-mod queue_samples;
 
 use tollgate_limiter::{Command, Founding, Stamp, WallTime};
 use tollgate_queue::QueueTime;
@@ -103,8 +101,8 @@ impl<C> Leader<C> {
         if node.machine.members().founding.is_none() {
             entry.record(Record::Founding(new_cluster_identity(node, stamp)));
         }
-        for record in self.proxies.take_records() {
-            entry.record(record);
+        for record in node.monitor.take_records() {
+            entry.record(record.into());
         }
         let (registrations, registration_callers): (Vec<_>, Vec<_>) = self.registrations.drain(..).unzip();
         let (entry, bytes) = entry.finish(node.common_log_version(), stamp, registrations, wall_at_most);

@@ -1,6 +1,6 @@
 //! Connects the requests that name a job with the queue's lines of jobs.
 
-use tollgate_limiter::{Acquire, Command, CommandOutcome, CommandResult, JobsInLine, ResourceName};
+use tollgate_limiter::{Acquire, Command, CommandOutcome, CommandResult};
 use tollgate_queue::{JobRequest, QueueTime};
 
 use crate::{
@@ -9,11 +9,6 @@ use crate::{
 };
 
 impl<C> Leader<C> {
-    /// The jobs of each resource that has any.
-    pub fn jobs_by_resource(&self, queue_time: QueueTime) -> Vec<(ResourceName, JobsInLine)> {
-        self.waiters.queue.jobs_in_line(queue_time).map(|(resource, jobs)| (resource.clone(), jobs)).collect()
-    }
-
     /// Drops the jobs' forecasts at the resources that an operator has changed with these applied commands.
     pub fn drop_outdated_job_forecasts(
         &mut self,
@@ -41,8 +36,7 @@ impl<C> Leader<C> {
         queue_time: QueueTime,
     ) -> bool {
         let Some((id, max_wait)) = call.job() else { return false };
-        let job =
-            JobRequest { id, acquire, max_wait, call_time: &|name| node.monitor.delays.mean_call(name) };
+        let job = JobRequest { id, acquire, max_wait, call_time: &|name| self.call_times.mean(name) };
         let wait_left = call.wait_left(queue_time.monotonic);
         !wait_left.is_zero()
             && self.waiters.queue.would_wait_in_vain(job, wait_left, node.machine.limiter(), queue_time)
@@ -59,8 +53,7 @@ impl<C> Leader<C> {
     ) {
         let Some((id, max_wait)) = call.job() else { return };
         let Ok(CommandOutcome::Denied(denial)) = result else { return self.waiters.queue.finish_job(id) };
-        let job =
-            JobRequest { id, acquire, max_wait, call_time: &|name| node.monitor.delays.mean_call(name) };
+        let job = JobRequest { id, acquire, max_wait, call_time: &|name| self.call_times.mean(name) };
         self.waiters.queue.schedule_job(job, denial, node.machine.limiter(), queue_time);
     }
 }

@@ -29,6 +29,7 @@
 //!   [`waiters::RESEND_GRACE_PERIOD`], a new leader grants no waiting request at a resource that receives
 //!   such retries, so that they regain their old order.
 
+mod call_times;
 mod in_flight;
 mod jobs;
 mod open_requests;
@@ -37,11 +38,11 @@ mod waiters;
 
 use std::{mem, sync::Arc};
 
-use tollgate_limiter::{Acquire, Command, CommandResult, Nanos, ResourceName};
-use tollgate_queue::{Bound, Dequeued, Full, MAX_WAITERS, QueueTime, Waiter, WaitingByPriority};
+use tollgate_limiter::{Acquire, Command, CommandResult, Nanos};
+use tollgate_queue::{Bound, Dequeued, Full, MAX_WAITERS, QueueTime, Waiter, WaitingQueue};
 use tollgate_runtime::clock::ClockReading;
 
-pub use self::{in_flight::InFlight, open_requests::OpenRequests, waiters::Waiters};
+pub use self::{call_times::CallTimes, in_flight::InFlight, open_requests::OpenRequests, waiters::Waiters};
 use super::{Leader, proposing::DraftEntry};
 use crate::{
     call::{CallNumber, FullQueue, OpenCall, ReplicaError, Reply},
@@ -62,10 +63,9 @@ impl<C> Leader<C> {
         self.waiters.next_wake()
     }
 
-    /// The waiting requests of each resource that has any.
-    pub fn waiting_by_resource(&self, queue_time: QueueTime) -> Vec<(ResourceName, WaitingByPriority)> {
-        let queues = self.waiters.queue.by_priority(queue_time);
-        queues.map(|(resource, waiting)| (resource.clone(), waiting)).collect()
+    /// The requests that wait for capacity, and the jobs in line.
+    pub fn queue(&self) -> &WaitingQueue<OpenCall<C>> {
+        &self.waiters.queue
     }
 
     /// Handles a client's cancellation of a permit request, by removing the request from the waiting queue.

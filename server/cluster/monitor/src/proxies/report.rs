@@ -1,114 +1,12 @@
-//! State that only the leader knows, because it is not in the log: waiting requests, running proxies, and its
-//! free disk space.
-//!
-//! An *upstream* is a vendor API that a proxy serves.
+//! The reports that proxies send to the leader. An *upstream* is a vendor API that a proxy serves.
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{CallCounts, LostCalls, Nanos, RecentCalls, ResourceName, StateBound, TokenId};
+use tollgate_limiter::{LostCalls, Nanos, ResourceName, TokenId};
 
-/// The part of a cluster overview that only the leader knows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Activity {
-    /// Whether the leader is unable to grant permits because its disk is full.
-    #[n(0)]
-    pub storage_full: bool,
-    /// One summary for each resource that has waiting requests.
-    #[n(1)]
-    pub queues: Vec<QueueSummary>,
-    /// The latest report of each running proxy. A proxy that has stopped reporting is listed with the problem
-    /// `GONE`.
-    #[n(2)]
-    pub proxies: Vec<ProxyReport>,
-    /// The delays of each resource that has recent or waiting requests.
-    #[cbor(n(3), default)]
-    pub delays: BTreeMap<ResourceName, super::Delays>,
-    /// The last known problems of proxies that are no longer running. They are kept so that an alert does not
-    /// end just because its proxy has stopped. A problem is dropped when another proxy reports on the same
-    /// upstream or store.
-    #[cbor(n(4), default)]
-    pub unresolved: Vec<ProxyReport>,
-    /// The bounds on stored state at which requests keep failing.
-    #[cbor(n(5), default)]
-    pub reached_bounds: Vec<ReachedBound>,
-}
-
-/// A bound on stored state at which requests have failed for a minute or longer.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ReachedBound {
-    /// The resource of the requests, or their template.
-    #[n(0)]
-    pub resource: ResourceName,
-    /// The bound.
-    #[n(1)]
-    pub bound: StateBound,
-    /// The number of failed requests.
-    #[n(2)]
-    pub refused: u64,
-}
-
-/// A summary of the requests that are waiting for one resource.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct QueueSummary {
-    /// The resource.
-    #[n(0)]
-    pub resource: ResourceName,
-    /// The number of waiting requests.
-    #[n(1)]
-    pub waiting: u64,
-    /// How long the oldest request has waited.
-    #[n(2)]
-    pub oldest_wait: Nanos,
-}
-
-/// Problems of one resource that are not in the limiter's state: failed vendor calls, and the reports of its
-/// proxies.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Troubles {
-    /// The calls that failed in the last five minutes.
-    #[n(0)]
-    pub failures: FailedCalls,
-    /// The reports of the proxies that serve the resource, each reduced to the upstream of that resource.
-    #[n(1)]
-    pub proxies: Vec<ProxyReport>,
-    /// How many of the `failures` were caused by the credential.
-    #[cbor(n(2), default)]
-    pub rejected_calls: u64,
-    /// The waits and denials of the resource's requests.
-    #[cbor(n(3), default)]
-    pub delays: super::Delays,
-    /// Whether the vendor has served a call after the last of the `failures`.
-    #[cbor(n(4), default)]
-    pub served_since_failure: bool,
-    /// The recent calls. Nodes of the last release also read the three fields that sum them up.
-    #[cbor(n(5), default)]
-    pub calls: RecentCalls,
-}
-
-impl Troubles {
-    /// The troubles of the resource `name`. A template has no failures of its own: its `calls` are those of
-    /// its instances.
-    pub fn new(
-        name: &ResourceName,
-        calls: RecentCalls,
-        proxies: Vec<ProxyReport>,
-        delays: super::Delays,
-    ) -> Troubles {
-        let own = if name.is_template() { &CallCounts::default() } else { &calls.total };
-        Troubles {
-            failures: own.failures(),
-            rejected_calls: own.rejected(),
-            served_since_failure: own.five_minutes.failed > 0 && own.is_served_since_failure(),
-            proxies,
-            delays,
-            calls,
-        }
-    }
-}
-
-/// The number of failed calls by cause: an HTTP status, or a word such as `timeout`.
-pub type FailedCalls = BTreeMap<String, u64>;
+use super::DeferredCalls;
+use crate::FailedCalls;
 
 /// Identifies a proxy. It includes the proxy's token, so that a proxy with another token cannot replace this
 /// proxy's report by claiming its address.
@@ -199,7 +97,7 @@ pub struct ProxyUpstream {
     pub failures: FailedCalls,
     /// The upstream's deferred calls. `None` if it has no store for them.
     #[n(8)]
-    pub deferred: Option<Box<super::DeferredCalls>>,
+    pub deferred: Option<Box<DeferredCalls>>,
     /// The number of the template's tenants that cannot get an OAuth access token.
     #[cbor(n(9), default)]
     pub failing_tenant_count: u64,

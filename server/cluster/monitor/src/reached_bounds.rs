@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use tollgate_limiter::{Acquire, CommandError, Limiter, Nanos, ResourceName, StateBound};
 use tracing::warn;
 
-use crate::call::ReachedBound;
+use crate::ReachedBound;
 
 /// A bound is reported once its first and its last refusal are this far apart.
 const REPORTED_AFTER: Nanos = Nanos::from_secs(60);

@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    Acquire, AdvertisedLimit, CallOutcome, Command, CommandError, CommandOutcome, CommandResult,
-    DenialReason, ExpiredLease, Label, Nanos, PermitId, Priority, ResourceName,
+    Acquire, AdvertisedLimit, CallOutcome, Command, CommandError, CommandOutcome, DenialReason, ExpiredLease,
+    Label, Nanos, PermitId, Priority, ResourceName,
 };
 
-use crate::{
-    call::{Blocked, Blocker, Delays, ExpiredLeases, OpenCall},
-    replica::{CallSubject, EndedVendorCall},
-};
+use crate::{Blocked, Blocker, Decided, Delays, EndedVendorCall, ExpiredLeases};
 
 /// The figures cover the current period and the one before it, so at most five minutes.
 const PERIOD: Nanos = Nanos::from_secs(150);
@@ -52,23 +49,23 @@ impl RecentDelays {
 
     /// Records how long a granted request waited, or why a request was denied. A retry that gets the permit
     /// of its earlier attempt is not counted.
-    pub fn record_result<C>(&mut self, about: &CallSubject, result: &CommandResult, call: &OpenCall<C>) {
-        let CallSubject::Acquire(acquire) = about else { return };
+    pub fn record_decision(&mut self, decided: &Decided<'_>) {
+        let Decided { acquire, result, .. } = *decided;
         match result {
             Ok(CommandOutcome::Granted(grant)) if !grant.replayed => {
-                let Some(resource) = about.resource(grant.alternative) else { return };
-                self.update(resource, |delays| delays.waits.add(call.waited));
+                let Some(resource) = acquire.resources().nth(grant.alternative as usize) else { return };
+                self.update(resource, |delays| delays.waits.add(decided.waited));
                 for blocked in self.blocked_in_both_periods(resource) {
                     blocked.turned_away = 0;
                 }
             }
             Ok(CommandOutcome::Denied(denial)) => {
-                let Some(resource) = about.resource(denial.alternative) else { return };
+                let Some(resource) = acquire.resources().nth(denial.alternative as usize) else { return };
                 let by = Blocker::from(denial);
                 let turned_away = match by {
-                    Blocker::Limit(_) if call.asks_again() => 0,
+                    Blocker::Limit(_) if decided.asks_again => 0,
                     // A timeout counts twice, because the caller's next request takes back one denial.
-                    Blocker::Limit(_) if call.may_wait() => 2,
+                    Blocker::Limit(_) if decided.may_wait => 2,
                     Blocker::Limit(_) => 1,
                     _ => 0,
                 };
@@ -161,13 +158,6 @@ impl RecentDelays {
 
     pub fn record_advertised_limit(&mut self, resource: &ResourceName, limit: AdvertisedLimit) {
         self.update(resource, |delays| delays.advertised_limit = Some(limit));
-    }
-
-    /// The mean duration of the resource's recent calls.
-    pub fn mean_call(&self, resource: &ResourceName) -> Option<Nanos> {
-        [&self.current, &self.previous]
-            .into_iter()
-            .find_map(|period| period.get(resource)?.delays.calls.mean())
     }
 
     /// The longest call that the consumer has recently finished.

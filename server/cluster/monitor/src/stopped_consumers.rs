@@ -13,7 +13,7 @@ use tollgate_limiter::{
     Priority, ResourceName, Stamp,
 };
 
-use crate::call::{OpenCall, StoppedConsumer};
+use crate::{Decided, StoppedConsumer};
 
 /// A shorter wait is that of a window that refills.
 const WAIT_MIN: Nanos = Nanos::from_secs(20 * 60);
@@ -56,8 +56,9 @@ struct BudgetDenial<'a> {
 
 impl StoppedConsumers {
     /// Counts a budget's denial of a direct call or a job.
-    pub fn record<C>(&mut self, acquire: &Arc<Acquire>, result: &CommandResult, call: &OpenCall<C>) {
-        let is_deferred = call.asks_again() && call.job().is_none();
+    pub fn record(&mut self, decided: &Decided<'_>) {
+        let Decided { acquire, result, .. } = *decided;
+        let is_deferred = decided.asks_again && !decided.is_job;
         if let Ok(CommandOutcome::Granted(_)) = result {
             self.stops.forget_if_served(acquire);
             self.candidates.forget_if_served(acquire);

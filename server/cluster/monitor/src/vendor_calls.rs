@@ -3,66 +3,74 @@
 //! A client states an outcome when it releases a permit, or in a separate report. A release does not name its
 //! resource, so that is looked up in the [`ReleaseCache`].
 
+use tollgate_history::ReleaseCache;
 use tollgate_limiter::{
-    AdvertisedLimit, CallEventKind, Command, CommandOutcome, CommandResult, FailureCause, Limiter,
+    AdvertisedLimit, CallEventKind, CallOutcome, Command, CommandOutcome, CommandResult, FailureCause,
+    Limiter, Nanos, PermitId, ResourceName,
 };
 
-use super::Monitor;
-use crate::{
-    entry::Entry,
-    observer::Observation,
-    replica::{EndedVendorCall, release_cache::ReleaseCache},
-};
+use crate::Monitor;
+
+/// A call to a vendor that has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndedVendorCall {
+    /// The resource of the call.
+    pub resource: ResourceName,
+    /// The permit used for the call, if known.
+    pub permit: Option<PermitId>,
+    /// The outcome of the call.
+    pub outcome: CallOutcome,
+    /// Why the call failed, if the vendor, the network or the credential caused the failure.
+    pub cause: Option<FailureCause>,
+    /// How long the permit was held. `None` if the call was reported without releasing its permit.
+    pub held_for: Option<Nanos>,
+}
+
+/// What one log entry says about vendor calls and their permits.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct EntryCalls {
+    /// The calls whose outcomes the entry reports.
+    pub ended: Vec<EndedVendorCall>,
+    /// The number of permits that were given back, because they never reached their clients.
+    pub given_back: u64,
+    /// The number of permits that clients have returned as too old to use.
+    pub returned_late: u64,
+}
 
 impl Monitor {
-    /// Records the vendor calls that ended in this log entry. Returns them for the metrics, with the number
-    /// of undelivered permits that the entry gave back. The entry's releases must already be recorded in
-    /// `releases`.
-    pub fn record_vendor_calls(
+    /// Records the vendor calls and the leases that have ended in the log entry that was just applied, and
+    /// returns the calls for the metrics. `releases` must already include the entry.
+    pub fn record_entry(
         &mut self,
-        entry: &Entry,
+        commands: &[Command],
         results: &[CommandResult],
+        limiter: &Limiter,
         releases: &ReleaseCache,
-    ) -> Vec<Observation> {
-        let mut given_back = 0;
-        let mut ended = Vec::new();
-        for (command, result) in entry.commands.iter().zip(results) {
+    ) -> EntryCalls {
+        let mut calls = EntryCalls::default();
+        for (command, result) in commands.iter().zip(results) {
             if let (Command::GiveBack(_), Ok(CommandOutcome::Released(..))) = (command, result) {
-                given_back += 1;
+                calls.given_back += 1;
             }
-            if let Some(call) = ended_call(releases, command, result) {
-                // Add the duration of the call to the statistics on how long the vendor takes.
-                if let Some(holder) = call.permit.and_then(|permit| releases.holder(permit)) {
-                    self.delays.record_call(&call, &holder.consumer);
-                }
-                if let Some(limit) = advertised_limit(command) {
-                    self.delays.record_advertised_limit(&call.resource, limit);
-                }
-                ended.push(call);
+            let Some(call) = ended_call(releases, command, result) else { continue };
+            if let Some(holder) = call.permit.and_then(|permit| releases.holder(permit)) {
+                self.delays.record_call(&call, &holder.consumer);
             }
+            if let Some(limit) = advertised_limit(command) {
+                self.delays.record_advertised_limit(&call.resource, limit);
+            }
+            calls.ended.push(call);
         }
-
-        let mut observations = Vec::new();
-        if given_back > 0 {
-            observations.push(Observation::PermitsGivenBack(given_back));
-        }
-        if !ended.is_empty() {
-            observations.push(Observation::VendorCallsEnded(ended));
-        }
-        observations
-    }
-
-    /// Records the permits that the last applied entry returned as too old to use, and counts them for the
-    /// metrics.
-    pub fn record_late_permits(&mut self, limiter: &Limiter) -> Option<Observation> {
-        let mut permits = 0;
         for event in limiter.call_events() {
             if let CallEventKind::ReturnedLate(age) = event.kind {
                 self.delays.record_late_permit(&event.resource, &event.labels.consumer, age);
-                permits += 1;
+                calls.returned_late += 1;
             }
         }
-        (permits > 0).then_some(Observation::PermitsReturnedLate(permits))
+        for lease in limiter.expired_leases() {
+            self.delays.record_expired_lease(lease);
+        }
+        calls
     }
 }
 

@@ -4,11 +4,43 @@
 //! holds it. For example, a proxy crashes while calls to `crm` wait in store 7. That backlog is *stranded*
 //! until a running proxy reports that it serves `crm` from store 7.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::ResourceName;
+use minicbor::{Decode, Encode};
+use tollgate_limiter::{LostCalls, ResourceName};
 
-use crate::{call::ProxyUpstream, entry::WatchedProxy};
+use super::{ProxyId, ProxyUpstream};
+
+/// A fact from the proxies' reports that the replica writes to the log.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ProxyRecord {
+    /// The proxy is listed as gone if its reports stop.
+    Watch(ProxyId, WatchedProxy),
+    /// The proxy has shut down cleanly, or has been gone for a long time.
+    Forget(ProxyId),
+    /// These calls are added to the tally.
+    LostCalls(LostCalls),
+}
+
+/// The proxies that should be running.
+pub type WatchedProxies = BTreeMap<ProxyId, WatchedProxy>;
+
+/// The log's record of a monitored proxy. It lets a new leader notice a missing proxy that has never reported
+/// to that leader.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WatchedProxy {
+    /// For each vendor API that the proxy serves: its resource, and the id of the proxy's database if
+    /// deferred calls wait there.
+    #[n(0)]
+    pub upstreams: Vec<(ResourceName, Option<u64>)>,
+    /// Whether the proxy is expected to be running. After a clean shutdown, a proxy is monitored only because
+    /// it has left deferred calls or problems behind.
+    #[n(1)]
+    pub stays: bool,
+    /// The problems that a stopped proxy has left behind, until another proxy takes over.
+    #[cbor(n(2), default, skip_if = "Vec::is_empty")]
+    pub problems: Vec<ProxyUpstream>,
+}
 
 /// Identifies a database of deferred calls. Several proxies can share a store.
 pub type StoreId = u64;

@@ -9,15 +9,13 @@ use tollgate_limiter::{
     Nanos, PermitId, Retries,
 };
 
-use crate::entry::Entry;
-
 /// The capacity of the cache of released permits. The cache is indexed by permit id modulo this number, so
 /// newer permits overwrite older permits. At the highest measured rates, a permit stays for 6 s.
 const CAPACITY: u64 = 1 << 17;
 
 /// A cache of recently released permits.
 #[derive(Debug, Default)]
-pub(super) struct ReleaseCache {
+pub struct ReleaseCache {
     /// Indexed by permit id modulo [`CAPACITY`]. Grows on demand up to that length.
     by_index: Vec<Option<RecentRelease>>,
 }
@@ -34,12 +32,12 @@ struct RecentRelease {
 }
 
 impl ReleaseCache {
-    /// Returns the holder of each permit that `entry` releases, with the position of the command. Call this
+    /// Returns the holder of each permit that a log entry's `commands` release, with the position of the command. Call this
     /// before applying the log entry, which removes the permits.
-    pub(super) fn holders(entry: &Entry, limiter: &Limiter) -> Vec<(usize, Holder)> {
-        let releases = entry.commands.iter().filter(|command| matches!(command, Command::Release(_)));
+    pub fn holders(commands: &[Command], limiter: &Limiter) -> Vec<(usize, Holder)> {
+        let releases = commands.iter().filter(|command| matches!(command, Command::Release(_)));
         let mut holders = Vec::with_capacity(releases.count());
-        for (position, command) in entry.commands.iter().enumerate() {
+        for (position, command) in commands.iter().enumerate() {
             if let Command::Release(release) = command
                 && let Some(holder) = limiter.holder(release.permit)
             {
@@ -51,9 +49,9 @@ impl ReleaseCache {
 
     /// Records the releases of a log entry that was applied. `holders` is what `ReleaseCache::holders`
     /// returned for it.
-    pub(super) fn record(&mut self, entry: &Entry, results: &[CommandResult], holders: Vec<(usize, Holder)>) {
+    pub fn record(&mut self, commands: &[Command], results: &[CommandResult], holders: Vec<(usize, Holder)>) {
         let mut holders = holders.into_iter().peekable();
-        for (position, (command, result)) in entry.commands.iter().zip(results).enumerate() {
+        for (position, (command, result)) in commands.iter().zip(results).enumerate() {
             // `holders` is sorted by position, so it advances in step with the commands.
             let holder = holders
                 .next_if(|(holder_position, _)| *holder_position == position)
@@ -73,7 +71,7 @@ impl ReleaseCache {
 
     /// Returns the result for a retried release: the original result if the permit was recently released, and
     /// otherwise `result`.
-    pub(super) fn result_for_retry(&self, permit: PermitId, result: CommandResult) -> CommandResult {
+    pub fn result_for_retry(&self, permit: PermitId, result: CommandResult) -> CommandResult {
         match (&result, self.find(permit)) {
             (Err(CommandError::PermitEnded), Some(released)) => {
                 Ok(CommandOutcome::Released(released.held_for, released.retries))
@@ -83,7 +81,7 @@ impl ReleaseCache {
     }
 
     /// Returns the feedback rules for a call, even if the call's permit was recently released.
-    pub(super) fn feedback_rules(&self, called: &CallTarget, limiter: &Limiter) -> Option<FeedbackRules> {
+    pub fn feedback_rules(&self, called: &CallTarget, limiter: &Limiter) -> Option<FeedbackRules> {
         if let Some(rules) = limiter.feedback_rules(called) {
             return Some(rules.clone());
         }
@@ -95,12 +93,12 @@ impl ReleaseCache {
     }
 
     /// Returns the holder of a recently released permit, if it was recorded.
-    pub(super) fn holder(&self, permit: PermitId) -> Option<&Holder> {
+    pub fn holder(&self, permit: PermitId) -> Option<&Holder> {
         self.find(permit)?.holder.as_ref()
     }
 
     /// Whether the permit was recently released.
-    pub(super) fn contains(&self, permit: PermitId) -> bool {
+    pub fn contains(&self, permit: PermitId) -> bool {
         self.find(permit).is_some()
     }
 

@@ -15,24 +15,25 @@
 //! 4. **Forgotten.** `sweep` shrinks the record as other proxies take over, and removes it once it is empty,
 //!    or after [`STRANDED_LISTED_FOR`].
 
+mod deferred;
 mod record;
+mod report;
 mod unresolved_problems;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::{LostCalls, Nanos, ResourceName, TokenId};
+use tollgate_limiter::{Limiter, LostCalls, Nanos, ResourceName, TokenId};
 
+pub use self::{
+    deferred::{DeadLetter, DeferredCalls, Import, ImportChange, ProxyRequest},
+    record::{ProxyRecord, WatchedProxies, WatchedProxy},
+    report::{ProxyId, ProxyReport, ProxyUpstream},
+};
 use self::{
     record::{StoreId, abandoned_upstreams, build_record, with_backlog_store, with_stranded_stores},
     unresolved_problems::{UnresolvedProblems, problems_in},
 };
-use super::Leader;
-use crate::{
-    call::{ProxyId, ProxyReport, ProxyRequest, ReplicaError, Reply},
-    entry::{Record, WatchedProxy},
-    machine::WatchedProxies,
-    replica::node::ReplicaState,
-};
+use crate::{Monitor, Replicated};
 
 /// How long a proxy counts as running after its last report.
 const SILENT_AFTER: Nanos = Nanos::from_secs(10);
@@ -53,6 +54,13 @@ const PROXIES_MAX: usize = 1_000;
 
 /// The maximum number of upstreams of all proxies together.
 const UPSTREAMS_MAX: usize = 20_000;
+
+/// The error for a report that exceeds the bounds on proxies and upstreams.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TooManyProxies {
+    /// When another proxy may have fallen silent, and so have made room.
+    pub retry_after: Nanos,
+}
 
 /// What the leader knows about proxies. The parameter `watched` of its methods holds the records that are in
 /// the log.
@@ -92,21 +100,88 @@ impl ReceivedReport {
     }
 }
 
-impl Proxies {
-    /// Takes the pending changes as records for the next log entry.
-    pub fn take_records(&mut self) -> impl Iterator<Item = Record> {
-        let changes =
-            std::mem::take(&mut self.unwritten_changes).into_iter().map(|(id, change)| match change {
-                RecordChange::Watch(proxy) => Record::WatchProxy(id, proxy),
-                RecordChange::Forget => Record::ForgetProxy(id),
-            });
-        changes.chain(self.unwritten_lost_calls.drain(..).map(Record::LostCalls))
+impl Monitor {
+    /// Stores a proxy's report, and returns the operators' requests that are queued for that proxy. The
+    /// report's lost calls are dropped unless the leader `can_write` to the log.
+    pub fn receive_proxy_report(
+        &mut self,
+        mut report: ProxyReport,
+        token: Option<TokenId>,
+        state: Replicated<'_>,
+        can_write: bool,
+        now: Nanos,
+    ) -> Result<Vec<ProxyRequest>, TooManyProxies> {
+        let proxies = &mut self.term.proxies;
+        report.upstreams.retain(|upstream| state.limiter.has_resource(&upstream.resource));
+        for upstream in &mut report.upstreams {
+            let lost_calls = upstream.lost_calls.drain(..);
+            if can_write {
+                proxies.keep_lost_calls(lost_calls, state.limiter);
+            }
+        }
+        let id = ProxyId { address: report.address.clone(), token };
+        proxies.update_record(&id, &report, state.proxies, now);
+        proxies.exchange_report_for_requests(id, report, now)
     }
 
     /// Queues an operator's request about deferred calls, to be delivered in the reply to a proxy's next
-    /// report. Proxies can share a store, so only one proxy per affected store gets the request. Returns
-    /// whether any proxy will get it.
-    pub fn queue_request(&mut self, request: &ProxyRequest, now: Nanos) -> bool {
+    /// report. Returns whether any proxy will get it.
+    pub fn ask_proxies(&mut self, request: &ProxyRequest, now: Nanos) -> bool {
+        self.term.proxies.queue_request(request, now)
+    }
+
+    /// Whether any record waits for a log entry.
+    pub fn has_records(&self) -> bool {
+        let proxies = &self.term.proxies;
+        !proxies.unwritten_changes.is_empty() || !proxies.unwritten_lost_calls.is_empty()
+    }
+
+    /// Takes the records for the next log entry.
+    pub fn take_records(&mut self) -> impl Iterator<Item = ProxyRecord> {
+        self.term.proxies.take_records()
+    }
+
+    /// Updates the records of silent proxies.
+    pub(crate) fn sweep_proxies(&mut self, state: Replicated<'_>, now: Nanos) {
+        let proxies = &mut self.term.proxies;
+        proxies.restore_problems(state.proxies, now);
+        proxies.sweep(state.proxies, now);
+        let oldest = now.saturating_sub(STRANDED_LISTED_FOR);
+        proxies.unresolved.sweep(oldest, |name| state.limiter.has_resource(name));
+    }
+
+    /// Returns a report for each proxy that is running or has stopped reporting. Each report keeps only the
+    /// upstreams whose resource passes the filter `is_wanted`.
+    pub(crate) fn proxy_reports(
+        &self,
+        state: Replicated<'_>,
+        now: Nanos,
+        is_wanted: impl Fn(&ResourceName) -> bool,
+    ) -> Vec<ProxyReport> {
+        let is_wanted = |name: &ResourceName| is_wanted(name) && state.limiter.has_resource(name);
+        self.term.proxies.list(state.proxies, now, is_wanted)
+    }
+}
+
+impl Proxies {
+    fn take_records(&mut self) -> impl Iterator<Item = ProxyRecord> {
+        let changes =
+            std::mem::take(&mut self.unwritten_changes).into_iter().map(|(id, change)| match change {
+                RecordChange::Watch(proxy) => ProxyRecord::Watch(id, proxy),
+                RecordChange::Forget => ProxyRecord::Forget(id),
+            });
+        changes.chain(self.unwritten_lost_calls.drain(..).map(ProxyRecord::LostCalls))
+    }
+
+    /// Keeps reported calls for the next log entry, as far as that has room for them.
+    fn keep_lost_calls(&mut self, lost_calls: impl Iterator<Item = LostCalls>, limiter: &Limiter) {
+        let room = LostCalls::PER_REPORT_MAX - self.unwritten_lost_calls.len();
+        let known = lost_calls.filter(|lost| limiter.has_resource(&lost.resource));
+        self.unwritten_lost_calls.extend(known.take(room));
+    }
+
+    /// Proxies can share a store, so only one proxy for each affected store gets the request.
+    fn queue_request(&mut self, request: &ProxyRequest, now: Nanos) -> bool {
         // Prefer the proxies that have reported last, because they are the most likely to be alive.
         let mut reports: Vec<_> = self.reports.iter().collect();
         reports.retain(|(_, received)| received.report.stays && received.is_recent(now));
@@ -141,32 +216,31 @@ impl Proxies {
         }
     }
 
-    /// Stores a proxy's report, and returns the reply, which delivers the requests that are queued for that
-    /// proxy.
+    /// Stores a proxy's report, and returns the requests that are queued for that proxy.
     fn exchange_report_for_requests(
         &mut self,
         id: ProxyId,
         report: ProxyReport,
         now: Nanos,
-    ) -> Result<Reply, ReplicaError> {
+    ) -> Result<Vec<ProxyRequest>, TooManyProxies> {
         let requests = self.requests.remove(&id).unwrap_or_default();
         let stored = self.store_report(id, report, now);
         if requests.is_empty() {
-            return stored.map(|()| Reply::ProxyListed);
+            stored?;
         }
         // Deliver the requests even if the report did not fit, because requests are kept only for proxies
         // with a stored report. If there is still no room, the proxy's next report gets the error.
-        Ok(Reply::ProxyListedWith(requests))
+        Ok(requests)
     }
 
     /// Stores a proxy's report in place of its previous report. Fails if there are too many proxies or
     /// upstreams.
-    fn store_report(&mut self, id: ProxyId, report: ProxyReport, now: Nanos) -> Result<(), ReplicaError> {
+    fn store_report(&mut self, id: ProxyId, report: ProxyReport, now: Nanos) -> Result<(), TooManyProxies> {
         self.reports.remove(&id);
         self.reports.retain(|_, received| received.is_recent(now));
         self.requests.retain(|id, _| self.reports.contains_key(id));
         if !has_room(self.reports.values().map(|received| received.report.upstreams.len()), &report) {
-            return Err(ReplicaError::Overloaded { retry_after: SILENT_AFTER });
+            return Err(TooManyProxies { retry_after: SILENT_AFTER });
         }
         self.unresolved.update(&id, &report, now);
         if !report.upstreams.is_empty() {
@@ -333,69 +407,6 @@ fn is_still_missed(proxy: &WatchedProxy, silence: Nanos, served_resources: &BTre
 /// proxy's number of upstreams.
 fn has_room(others: impl Iterator<Item = usize> + Clone, report: &ProxyReport) -> bool {
     others.clone().count() < PROXIES_MAX && others.sum::<usize>() + report.upstreams.len() <= UPSTREAMS_MAX
-}
-
-impl<C> Leader<C> {
-    /// Handles a proxy's report: stores it, and replies with any operator requests that are queued for that
-    /// proxy.
-    pub(super) fn receive_proxy_report(
-        &mut self,
-        node: &mut ReplicaState<C>,
-        mut report: ProxyReport,
-        token: Option<TokenId>,
-        caller: C,
-        now: Nanos,
-    ) {
-        report.upstreams.retain(|upstream| node.machine.limiter().has_resource(&upstream.resource));
-        self.take_lost_calls(node, &mut report);
-        let id = ProxyId { address: report.address.clone(), token };
-        self.proxies.update_record(&id, &report, node.machine.proxies(), now);
-        self.needs_entry |= !node.disk_is_low && !self.proxies.unwritten_changes.is_empty();
-        let reply = self.proxies.exchange_report_for_requests(id, report, now);
-        node.reply(caller, reply);
-    }
-
-    /// Moves the report's lost calls into the next log entry, as far as that has room for them.
-    fn take_lost_calls(&mut self, node: &ReplicaState<C>, report: &mut ProxyReport) {
-        let unwritten = &mut self.proxies.unwritten_lost_calls;
-        for lost in report.upstreams.iter_mut().flat_map(|upstream| upstream.lost_calls.drain(..)) {
-            if !node.disk_is_low
-                && unwritten.len() < LostCalls::PER_REPORT_MAX
-                && node.machine.limiter().has_resource(&lost.resource)
-            {
-                unwritten.push(lost);
-                self.needs_entry = true;
-            }
-        }
-    }
-
-    /// Periodically updates the records of silent proxies, and requests a log entry if any record has
-    /// changed.
-    pub(super) fn sweep_proxies(&mut self, node: &ReplicaState<C>, now: Nanos) {
-        if !self.is_established {
-            return;
-        }
-        // Load the problems that earlier leaders recorded.
-        self.proxies.restore_problems(node.machine.proxies(), now);
-        self.proxies.sweep(node.machine.proxies(), now);
-        let limiter = node.machine.limiter();
-        self.proxies
-            .unresolved
-            .sweep(now.saturating_sub(STRANDED_LISTED_FOR), |name| limiter.has_resource(name));
-        self.needs_entry |= !node.disk_is_low && !self.proxies.unwritten_changes.is_empty();
-    }
-
-    /// Returns a report for each proxy that is running or has stopped reporting. Each report keeps only the
-    /// upstreams whose resource passes the filter `is_wanted`.
-    pub fn proxy_reports(
-        &self,
-        node: &ReplicaState<C>,
-        now: Nanos,
-        is_wanted: impl Fn(&ResourceName) -> bool,
-    ) -> Vec<ProxyReport> {
-        let is_wanted = |name: &ResourceName| is_wanted(name) && node.machine.limiter().has_resource(name);
-        self.proxies.list(node.machine.proxies(), now, is_wanted)
-    }
 }
 
 #[cfg(test)]

@@ -1,22 +1,73 @@
-//! The statistics that the leader adds to those of the limiter when it answers a query: waiting requests and
-//! recent delays.
+//! Statistics of the waiting queue: for the replies to queries, and for the history.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
+use tollgate_history::QueueLength;
 use tollgate_limiter::{ConsumerFigures, Limiter, Nanos, ResourceName, ResourceUsage};
 use tollgate_queue::{ConsumerWaiting, QueueTime, WaitingQueue};
 
-use super::Monitor;
-use crate::call::{Blocked, Delays, QueueSummary};
+use crate::{Blocked, Delays, Monitor, ProxyReport, QueueSummary};
+
+/// The maximum number of resources whose queue length is sampled in one log entry. The usage history tracks
+/// about this many resources individually.
+const QUEUES_SAMPLED_MAX: usize = 128;
 
 /// The maximum number of consumers listed in a resource's usage. Consumers that use the resource come before
 /// consumers that only wait.
 const CONSUMERS_MAX: usize = 1_000;
 
+/// The waiting deferred calls of each resource or template.
+#[derive(Default)]
+pub struct Backlogs(BTreeMap<ResourceName, u64>);
+
+impl Backlogs {
+    /// Counts the deferred calls in the proxies' reports. Several proxies can report one store.
+    pub fn count(reports: Vec<ProxyReport>, limiter: &Limiter) -> Backlogs {
+        let mut by_store = BTreeMap::new();
+        for upstream in reports.into_iter().flat_map(|report| report.upstreams) {
+            if let Some(calls) = upstream.deferred.filter(|calls| calls.waiting > 0) {
+                by_store.insert((upstream.resource, calls.store), calls.waiting);
+            }
+        }
+        let mut backlogs = Backlogs::default();
+        for ((resource, _), waiting) in by_store {
+            let sum = backlogs.0.entry(limiter.series_name(&resource).clone()).or_default();
+            *sum = sum.saturating_add(waiting);
+        }
+        backlogs
+    }
+}
+
 impl Monitor {
+    /// Returns the lengths of the longest queues, which the replica writes to the log, so that the history
+    /// has them on every node. They include the deferred calls and the jobs in line.
+    pub fn queue_lengths<T>(&self, queue: &WaitingQueue<T>, limiter: &Limiter) -> Vec<QueueLength> {
+        // The queues of a template's instances count as one queue.
+        let mut lengths = BTreeMap::<_, u64>::new();
+        for (resource, waiting) in queue.lengths() {
+            *lengths.entry(limiter.series_name(resource)).or_default() += waiting;
+        }
+        // The next calls of a backlog are among the waiting requests.
+        for (resource, deferred) in &self.term.backlogs.0 {
+            let length = lengths.entry(resource).or_default();
+            *length = (*length).max(*deferred);
+        }
+        for (resource, jobs) in queue.jobs_in_line(QueueTime::default()) {
+            let length = lengths.entry(limiter.series_name(resource)).or_default();
+            *length = length.saturating_add(jobs.count);
+        }
+        let mut lengths: Vec<(_, u64)> = lengths.into_iter().collect();
+        lengths.sort_by_key(|(_, waiting)| Reverse(*waiting));
+        let longest = lengths.into_iter().take(QUEUES_SAMPLED_MAX);
+        longest.map(|(resource, waiting)| QueueLength { resource: resource.clone(), waiting }).collect()
+    }
+
     /// Returns the current and recent delays of all resources. The cost does not grow with the number of idle
     /// resources.
-    pub fn delays_by_resource<T>(
+    pub(crate) fn delays_by_resource<T>(
         &self,
         queue: &WaitingQueue<T>,
         queue_time: QueueTime,
@@ -33,7 +84,7 @@ impl Monitor {
     }
 
     /// Returns the current and recent delays of one resource.
-    pub fn delays_of<T>(
+    pub(crate) fn delays_of<T>(
         &self,
         name: &ResourceName,
         queue: &WaitingQueue<T>,

@@ -1,7 +1,6 @@
 //! Tests how the leader tracks running and silent proxies.
 
 use super::*;
-use crate::call::ProxyUpstream;
 
 fn report(address: &str, upstreams: usize) -> (ProxyId, ProxyReport) {
     let upstreams = vec![ProxyUpstream::idle(ResourceName::new("a").unwrap()); upstreams];
@@ -30,17 +29,17 @@ fn requests_are_delivered_even_if_the_report_does_not_fit() {
     proxies.requests.insert(id.clone(), vec![request.clone()]);
 
     let first = proxies.exchange_report_for_requests(id.clone(), oversized.clone(), Nanos::ZERO);
-    assert_eq!(first, Ok(Reply::ProxyListedWith(vec![request])));
+    assert_eq!(first, Ok(vec![request]));
     let second = proxies.exchange_report_for_requests(id, oversized, Nanos::ZERO);
-    assert_eq!(second, Err(ReplicaError::Overloaded { retry_after: SILENT_AFTER }));
+    assert_eq!(second, Err(TooManyProxies { retry_after: SILENT_AFTER }));
 }
 
 /// Applies the pending records to `watched`, as the log would.
 fn commit(proxies: &mut Proxies, watched: &mut WatchedProxies) {
     for record in proxies.take_records() {
         match record {
-            Record::WatchProxy(id, proxy) => watched.insert(id, proxy),
-            Record::ForgetProxy(id) => watched.remove(&id),
+            ProxyRecord::Watch(id, proxy) => watched.insert(id, proxy),
+            ProxyRecord::Forget(id) => watched.remove(&id),
             other => panic!("unexpected {other:?}"),
         };
     }
@@ -86,7 +85,7 @@ fn a_new_leader_lists_an_unresponsive_proxy_as_gone_until_another_proxy_replaces
     let mut old = Proxies::default();
     let mut new = Proxies::default();
     old.update_record(&id, &report, &WatchedProxies::new(), Nanos::ZERO);
-    let Some(Record::WatchProxy(id, record)) = old.take_records().next() else { panic!("no record") };
+    let Some(ProxyRecord::Watch(id, record)) = old.take_records().next() else { panic!("no record") };
     let watched = WatchedProxies::from([(id.clone(), record)]);
     old.update_record(&id, &report, &watched, Nanos::ZERO);
     assert_eq!(old.take_records().count(), 0, "further reports write nothing");
@@ -100,5 +99,5 @@ fn a_new_leader_lists_an_unresponsive_proxy_as_gone_until_another_proxy_replaces
     let (successor, report) = self::report("two", 1);
     new.store_report(successor, report, elected + GONE_LISTED_FOR).unwrap();
     new.sweep(&watched, elected + GONE_LISTED_FOR);
-    assert!(new.take_records().eq([Record::ForgetProxy(id)]));
+    assert!(new.take_records().eq([ProxyRecord::Forget(id)]));
 }

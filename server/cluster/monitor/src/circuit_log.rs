@@ -16,7 +16,7 @@ const PERIOD: Nanos = Nanos::from_secs(60);
 
 /// Counts the recent changes of each template's circuits.
 #[derive(Default)]
-pub(super) struct CircuitLog {
+pub struct CircuitLog {
     by_template: BTreeMap<ResourceName, Period>,
 }
 

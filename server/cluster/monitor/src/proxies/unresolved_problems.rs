@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{Nanos, ResourceName};
 
-use crate::call::{DeferredCalls, ProxyId, ProxyReport, ProxyUpstream};
+use super::{DeferredCalls, ProxyId, ProxyReport, ProxyUpstream};
 
 /// The maximum number of problems that are remembered. Further problems disappear when their proxy stops.
 const ENTRIES_MAX: usize = 1_000;
