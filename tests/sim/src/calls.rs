@@ -400,6 +400,7 @@ impl Simulation {
 
     /// Fails the calls that were in progress at a node whose process has ended.
     pub(super) fn fail_calls_at_node(&mut self, id: NodeId) {
+        self.calls.open.retain(|_, open| !open.is_at(id) || open.sender != SenderState::CancelledAtNode);
         let broken: Vec<_> =
             self.calls.open.iter().filter(|(_, open)| open.is_at(id)).map(|(number, _)| *number).collect();
         for number in broken {
