@@ -51,8 +51,10 @@ impl Simulation {
                 if let Err(error) = &result {
                     self.check_refusal(id, error);
                 }
+                self.check_exit(id, caller, true);
                 self.on_node_reply(caller, result);
             }
+            Effect::Discard(caller) => self.check_exit(id, caller, false),
             Effect::Beat { index, digest, health } => self.broadcast_status(id, index, digest, health),
             Effect::Observe(Observation::GaveUp { .. }) => self.coverage.hit("waiter left before its grant"),
             // The simulation does not compute work estimates or metrics.

@@ -18,6 +18,7 @@ pub struct Failure {
 pub const SIMULATOR_CHECKS: &[&str] = &[
     "convergence",
     "determinism",
+    "exits",
     "harness",
     "membership",
     "messages",

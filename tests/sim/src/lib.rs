@@ -10,8 +10,8 @@
 //! The [`simulation`] runs the scenario by taking [`events`] from its [`event_queue`], one at a time. Each
 //! [`client`] and the [`operator`] send [`calls`]. A [`node`] connects a replica to a simulated [`network`],
 //! [`disk`] and [`clock`]. The [`node_loop`] drives the replica and performs its [`effects`], and
-//! [`observations`] records the results. [`fault_injection`] applies the faults. In half of the runs,
-//! [`healing`] ends them, and the cluster must recover.
+//! [`observations`] records the results, and [`exits`] follows each command. [`fault_injection`] applies the
+//! faults. In half of the runs, [`healing`] ends them, and the cluster must recover.
 //!
 //! [`run`] passes the recorded [`history`] to the checkers in [`check`], and [`liveness`] checks the cluster
 //! after healing. [`minimise`] shortens a failing scenario, and [`regressions`] stores it. [`coverage`] shows
@@ -37,6 +37,7 @@ pub mod disk;
 mod effects;
 pub mod event_queue;
 mod events;
+pub mod exits;
 pub mod failure;
 mod fault_injection;
 pub mod fault_schedule;

@@ -50,6 +50,7 @@ impl Simulation {
     /// At the end of a run, fails it if the leader has left a call without a reply for too long.
     fn check_replies(&mut self) {
         let Some(leader) = self.leader() else { return };
+        self.check_commands_have_left(leader);
         if let Some(number) = self.calls.find_overdue(leader, self.now.saturating_sub(REPLY_WITHIN)) {
             self.fail("service", format!("node {leader} leads, and has not replied to call {number}"));
         }

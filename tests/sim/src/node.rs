@@ -18,7 +18,7 @@ use tollgate_replica::{
 
 use crate::history;
 
-use super::{applied_entries::AppliedEntries, clock::Clock, disk::Disk};
+use super::{applied_entries::AppliedEntries, clock::Clock, disk::Disk, exits::ReceivedCommands};
 
 /// Identifies one process among the successive processes of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,8 @@ pub struct RunningProcess {
     pub echoes: Echoes,
     /// Its peers' claims that it does not belong to the cluster.
     pub rejections: PeerRejections,
+    /// The commands that its replica has received.
+    pub commands: ReceivedCommands,
     /// Entries that it has applied.
     applied: Receiver<Arc<history::Entry>>,
     /// The last applied index that the history has recorded.
@@ -138,6 +140,7 @@ impl Node {
             recorded_index,
             voters,
             learners,
+            commands: ReceivedCommands::default(),
             is_flush_scheduled: false,
             wakes_at: None,
             was_serving: false,

@@ -19,6 +19,11 @@ impl Simulation {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let now = node.clock.read(self.now);
         let Some(running) = &mut node.running else { return };
+        match &event {
+            Event::Call(call, open) => running.commands.receive(open.number, call, self.now),
+            Event::Cancelled(number) => running.commands.cancel(*number),
+            _ => {}
+        }
         match running.replica.handle(event, now) {
             Ok(()) => self.schedule_flush(id),
             Err(fatal) => self.on_process_exit(id, Err(fatal)),
@@ -56,6 +61,7 @@ impl Simulation {
         let applied = apply_committed(&mut running.replica, now, bytes_per_part);
         self.observe(id);
         self.perform_effects(id, applied);
+        self.check_open_commands(id);
         self.schedule_wake(id);
     }
 

@@ -12,7 +12,8 @@
 //! Requests wait only on the leader, so the leader writes the lengths of its queues to the log
 //! ([`QueueLength`]). Decision 25 in `docs/internals/decisions.md` gives the reasons.
 //!
-//! The [`audit`] log and the [`Tally`] are replicated in the same way. [`QuotaUsers`] and the [`ReleaseCache`] also follow from the log, but snapshots omit them.
+//! The [`audit`] log and the [`Tally`] are replicated in the same way. [`QuotaUsers`] and the
+//! [`ReleaseCache`] also follow from the log, but snapshots omit them.
 
 pub mod audit;
 mod busiest;

@@ -32,8 +32,8 @@ struct RecentRelease {
 }
 
 impl ReleaseCache {
-    /// Returns the holder of each permit that a log entry's `commands` release, with the position of the command. Call this
-    /// before applying the log entry, which removes the permits.
+    /// Returns the holder of each permit that a log entry's `commands` release, with the position of the
+    /// command. Call this before applying the log entry, which removes the permits.
     pub fn holders(commands: &[Command], limiter: &Limiter) -> Vec<(usize, Holder)> {
         let releases = commands.iter().filter(|command| matches!(command, Command::Release(_)));
         let mut holders = Vec::with_capacity(releases.count());

@@ -78,11 +78,16 @@ impl Observer for Recorder {
                     warn!(%resource, %limit, %dimension, "calls name no amount of a limit's dimension, so the limit counts nothing for them; see `tollgate resource why`");
                 }
             }
-            Observation::UnknownOperation { resource, operation, meant, is_corrected } => {
-                let should_warn =
-                    counts.count_unknown_operation(limiter.series_name(&resource), clock::monotonic());
+            Observation::UnknownOperation(unknown) => {
+                let should_warn = counts
+                    .count_unknown_operation(limiter.series_name(&unknown.resource), clock::monotonic());
                 if should_warn {
-                    log_unknown_operation(&resource, &operation, meant.as_ref(), is_corrected);
+                    log_unknown_operation(
+                        &unknown.resource,
+                        &unknown.operation,
+                        unknown.meant.as_ref(),
+                        unknown.is_corrected,
+                    );
                 }
             }
         }

@@ -2,9 +2,9 @@
 //! about permits, and reads no clock.
 //!
 //! The replica shows the [`Monitor`] each command, decision and applied log entry. The monitor answers with
-//! an [`Activity`] for the overview, with [`Troubles`] for one resource, and with [`Figures`] for the metrics.
-//! Its state is not replicated. For the few facts that a later leader needs, it hands [`ProxyRecord`]s and
-//! queue lengths to the replica, which writes them to the log.
+//! an [`Activity`] for the overview, with [`Troubles`] for one resource, and with [`Figures`] for the
+//! metrics. Its state is not replicated. For the few facts that a later leader needs, it hands
+//! [`ProxyRecord`]s and queue lengths to the replica, which writes them to the log.
 //!
 //! * [`recent_delays`]: the waits, denials and call times of the last minutes, as [`Delays`].
 //! * [`vendor_calls`]: the outcomes of vendor calls.

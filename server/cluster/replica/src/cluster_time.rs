@@ -42,6 +42,7 @@ mod peer_clock;
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
 use tollgate_limiter::{Nanos, Stamp, WallTime};
 use tollgate_runtime::clock::ClockReading;
 
@@ -249,8 +250,9 @@ impl ClusterClock {
         voters: &[NodeId],
         now: ClockReading,
         reading_of: impl Fn(&PeerClock) -> Option<WallReading>,
-    ) -> Option<Vec<WallTime>> {
-        let mut wall_times = Vec::new();
+    ) -> Option<SmallVec<WallTime, 7>> {
+        // The leader stamps every call, so the usual numbers of voters need no allocation.
+        let mut wall_times = SmallVec::<WallTime, 7>::new();
         for id in voters {
             if *id == self.own_id {
                 wall_times.push(now.wall);

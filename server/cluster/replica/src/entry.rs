@@ -1,23 +1,17 @@
 //! The payloads of Raft log entries: a batch of commands that share one timestamp, or a membership change.
 
-use std::{convert::Infallible, sync::Arc};
+use std::convert::Infallible;
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 use tollgate_history::{QueueLength, audit::Actor};
 use tollgate_limiter::{Command, Founding, LogVersion, LostCalls, Stamp, WallTime};
 use tollgate_monitor::{ProxyId, ProxyRecord, WatchedProxy};
+use tollgate_scheduler::{Batch, COMMANDS_MAX};
 
 use super::members::{Incarnation, Member, NodeId};
 
 /// The id of the only Raft group.
 pub const GROUP: u64 = 0;
-
-/// The maximum number of commands in one log entry.
-pub const COMMANDS_MAX: u64 = 4_096;
-
-/// The size at which a log entry accepts no more commands. This keeps it well below the size limit of a
-/// message.
-pub const BYTES_FULL: usize = 512 << 10;
 
 /// Records a member's [`Incarnation`], on first contact with that member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -108,6 +102,11 @@ impl Entry {
         check_log_version(decode_log_version(bytes)?, highest_supported)?;
         minicbor::decode(bytes).map_err(|e| e.to_string())
     }
+
+    /// Encodes this entry with the commands of `batch`, which has their bytes already.
+    pub fn encode_with(&self, batch: &Batch) -> Vec<u8> {
+        encode_with_batch(self, batch).expect(INTO_MEMORY)
+    }
 }
 
 /// Reads only the log version of an encoded entry.
@@ -132,7 +131,7 @@ pub fn check_log_version(log_version: LogVersion, highest_supported: LogVersion)
 fn decode_commands<'b, C>(d: &mut Decoder<'b>, ctx: &mut C) -> Result<Vec<Command>, minicbor::decode::Error> {
     let count =
         d.array()?.ok_or_else(|| minicbor::decode::Error::message("the array of commands has no length"))?;
-    let mut commands = Vec::with_capacity(count.min(COMMANDS_MAX) as usize);
+    let mut commands = Vec::with_capacity(count.min(COMMANDS_MAX as u64) as usize);
     let mut previous_bytes: &[u8] = &[];
     for _ in 0..count {
         let begin = d.position();
@@ -150,113 +149,10 @@ fn decode_commands<'b, C>(d: &mut Decoder<'b>, ctx: &mut C) -> Result<Vec<Comman
     Ok(commands)
 }
 
-/// Builds a log entry. Each command is encoded when it is added, so that the size is known.
-#[derive(Debug)]
-pub struct EntryBuilder {
-    commands: Vec<Command>,
-    encoded: Vec<u8>,
-    /// The offset of the last command in `encoded`.
-    last_offset: usize,
-    queues: Vec<QueueLength>,
-    actors: Vec<(u32, Actor)>,
-    records: Vec<Record>,
-}
-
-/// The bytes to preallocate for each encoded command. Most commands need less.
-const COMMAND_BYTES: usize = 64;
-
-impl EntryBuilder {
-    /// Creates a builder with capacity for the given number of commands.
-    pub fn with_capacity(commands: usize) -> EntryBuilder {
-        let encoded = Vec::with_capacity(commands * COMMAND_BYTES);
-        EntryBuilder {
-            commands: Vec::with_capacity(commands),
-            encoded,
-            last_offset: 0,
-            queues: Vec::new(),
-            actors: Vec::new(),
-            records: Vec::new(),
-        }
-    }
-
-    /// Adds a command. If it repeats the previous request, copies the bytes of that request instead of
-    /// encoding it again.
-    pub fn push(&mut self, command: Command) {
-        let begin = self.encoded.len();
-        match self.commands.last() {
-            Some(last) if share_one_request(last, &command) => {
-                self.encoded.extend_from_within(self.last_offset..)
-            }
-            _ => minicbor::encode(&command, &mut self.encoded).expect(INTO_MEMORY),
-        }
-        self.last_offset = begin;
-        self.commands.push(command);
-    }
-
-    /// Records the caller of the next command, for the audit log.
-    pub fn attribute_next(&mut self, actor: Actor) {
-        // The cast cannot overflow, because a log entry has at most `COMMANDS_MAX` commands.
-        self.actors.push((self.commands.len() as u32, actor));
-    }
-
-    /// Returns the commands added so far.
-    pub fn commands(&self) -> &[Command] {
-        &self.commands
-    }
-
-    /// Adds the current lengths of the waiting queues to the log entry.
-    pub fn record_queue_lengths(&mut self, queues: Vec<QueueLength>) {
-        self.queues = queues;
-    }
-
-    /// Adds a [`Record`] to the log entry: the cluster's identity, or a change to the set of monitored
-    /// proxies.
-    pub fn record(&mut self, record: Record) {
-        self.records.push(record);
-    }
-
-    /// Whether the log entry has reached its maximum number of commands or bytes.
-    pub fn is_full(&self) -> bool {
-        self.commands.len() as u64 >= COMMANDS_MAX || self.encoded.len() >= BYTES_FULL
-    }
-
-    /// Returns the entry together with its encoding for the log, so that the leader can apply the entry
-    /// without decoding it.
-    pub fn finish(
-        self,
-        log_version: LogVersion,
-        stamp: Stamp,
-        registrations: Vec<Registration>,
-        wall_at_most: WallTime,
-    ) -> (Entry, Vec<u8>) {
-        let EntryBuilder { commands, encoded, queues, actors, records, .. } = self;
-        let entry = Entry {
-            log_version,
-            group_id: GROUP,
-            stamp,
-            commands,
-            registrations,
-            wall_at_most,
-            queues,
-            actors,
-            records,
-        };
-        let bytes = encode_entry(&entry, &encoded).expect(INTO_MEMORY);
-        (entry, bytes)
-    }
-}
-
-/// Whether both commands point to the same acquire request in memory.
-fn share_one_request(one: &Command, other: &Command) -> bool {
-    matches!((one, other), (Command::Acquire(one), Command::Acquire(other)) if Arc::ptr_eq(one, other))
-}
-
-/// Encodes `entry`, whose commands are already in `encoded_commands`. The output must equal that of the
+/// Encodes `entry` with the commands of `batch` in place of its own. The output must equal that of the
 /// derived encoder of [`Entry`], which a test checks.
-fn encode_entry(
-    entry: &Entry,
-    encoded_commands: &[u8],
-) -> Result<Vec<u8>, minicbor::encode::Error<Infallible>> {
+fn encode_with_batch(entry: &Entry, batch: &Batch) -> Result<Vec<u8>, minicbor::encode::Error<Infallible>> {
+    let encoded_commands = batch.encoded_commands();
     let mut e = Encoder::new(Vec::with_capacity(encoded_commands.len() + 64));
     // Write the six required fields, and then the optional fields up to the last that is not empty. Fields
     // are identified by their position, so an empty field must be written if another field follows it.
@@ -267,7 +163,7 @@ fn encode_entry(
         .encode(entry.log_version)?
         .u64(entry.group_id)?
         .encode(entry.stamp)?;
-    e.array(entry.commands.len() as u64)?;
+    e.array(batch.commands().len() as u64)?;
     e.writer_mut().extend_from_slice(encoded_commands);
     e.encode(&entry.registrations)?.encode(entry.wall_at_most)?;
     if writes_queues {
@@ -317,20 +213,50 @@ pub enum Change {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
 
-    use tollgate_history::audit::Identity;
-    use tollgate_limiter::{Acquire, ClusterTime, Label, PermitId, Renew, ResourceName};
+    use tollgate_history::{ReleaseCache, audit::Identity};
+    use tollgate_limiter::{Acquire, ClusterTime, Label, Limiter, PermitId, Renew, ResourceName};
+    use tollgate_queue::QueueTime;
+    use tollgate_scheduler::{Context, Scheduler};
 
     use super::*;
 
+    fn batch_of(commands: &[Command]) -> Batch {
+        let mut scheduler = Scheduler::<()>::default();
+        commands.iter().cloned().for_each(|command| scheduler.submit_own(command));
+        scheduler.next_batch(Context {
+            limiter: &Limiter::new(LogVersion::LATEST),
+            releases: &ReleaseCache::default(),
+            now: QueueTime::default(),
+            applied_index: 0,
+            last_index: 0,
+            disk_is_low: false,
+        })
+    }
+
+    fn entry_of(commands: &[Command]) -> Entry {
+        Entry {
+            log_version: LogVersion::FIRST,
+            group_id: GROUP,
+            stamp: Stamp { cluster: ClusterTime(7), wall: WallTime(-9) },
+            commands: commands.to_vec(),
+            registrations: vec![Registration { id: 3, incarnation: u64::MAX, log_version: None }],
+            wall_at_most: WallTime(5),
+            queues: Vec::new(),
+            actors: Vec::new(),
+            records: Vec::new(),
+        }
+    }
+
+    fn share_one_request(one: &Command, other: &Command) -> bool {
+        matches!((one, other), (Command::Acquire(one), Command::Acquire(other)) if Arc::ptr_eq(one, other))
+    }
+
     #[test]
-    fn the_entry_builder_matches_the_derived_encoding() {
+    fn encoding_an_entry_with_a_batch_matches_the_derived_encoding() {
         let commands: Vec<_> =
             (0..300).map(|id| Command::Renew(Renew { permit: PermitId(id), lease: None })).collect();
-        let registrations = vec![Registration { id: 3, incarnation: u64::MAX, log_version: None }];
-        let stamp = Stamp { cluster: ClusterTime(7), wall: WallTime(-9) };
-        let log_version = LogVersion::FIRST;
-        let wall_at_most = WallTime(5);
         let queue = QueueLength { resource: ResourceName::new("acme").unwrap(), waiting: 3 };
         let actor = (0, Actor::from(Identity::Administrator));
         let record = Record::Founding(Founding { at: WallTime(1), id: 2 });
@@ -340,26 +266,11 @@ mod tests {
             (vec![], vec![actor], vec![]),
             (vec![], vec![], vec![record]),
         ] {
-            let mut builder = EntryBuilder::with_capacity(1);
-            records.iter().for_each(|record| builder.record(record.clone()));
-            actors.iter().for_each(|(_, actor)| builder.attribute_next(actor.clone()));
-            commands.iter().cloned().for_each(|command| builder.push(command));
-            builder.record_queue_lengths(queues.clone());
-            let (finished, bytes) = builder.finish(log_version, stamp, registrations.clone(), wall_at_most);
-            let entry = Entry {
-                log_version,
-                group_id: GROUP,
-                stamp,
-                commands: commands.clone(),
-                registrations: registrations.clone(),
-                wall_at_most,
-                queues,
-                actors,
-                records,
-            };
-            assert_eq!(finished, entry);
+            let without_commands = Entry { queues, actors, records, ..entry_of(&[]) };
+            let bytes = without_commands.encode_with(&batch_of(&commands));
+            let entry = Entry { commands: commands.clone(), ..without_commands };
             assert_eq!(bytes, minicbor::to_vec(&entry).unwrap());
-            assert_eq!(Entry::decode(&bytes, log_version), Ok(entry));
+            assert_eq!(Entry::decode(&bytes, LogVersion::FIRST), Ok(entry));
         }
     }
 
@@ -389,10 +300,8 @@ mod tests {
             from(&import, 1),
             Command::Acquire(sync),
         ];
-        let mut builder = EntryBuilder::with_capacity(1);
-        commands.iter().cloned().for_each(|command| builder.push(command));
-        let (entry, bytes) = builder.finish(LogVersion::FIRST, Stamp::default(), Vec::new(), WallTime(0));
-        assert_eq!(bytes, minicbor::to_vec(&entry).unwrap());
+        let bytes = entry_of(&[]).encode_with(&batch_of(&commands));
+        assert_eq!(bytes, minicbor::to_vec(entry_of(&commands)).unwrap());
         let decoded = Entry::decode(&bytes, LogVersion::FIRST).unwrap();
         assert_eq!(decoded.commands, commands);
         let is_shared_with_previous =

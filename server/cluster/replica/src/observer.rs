@@ -1,11 +1,12 @@
 //! The interface through which a replica reports events to monitoring. It never influences the replica's
 //! behaviour.
 //!
-//! Monitoring also receives [`Progress`] on every tick, and can request [`Figures`](tollgate_monitor::Figures)
-//! at any time.
+//! Monitoring also receives [`Progress`] on every tick, and can request
+//! [`Figures`](tollgate_monitor::Figures) at any time.
 
-use tollgate_limiter::{Label, Limiter, Nanos, ResourceName, apply::Totals};
+use tollgate_limiter::{Limiter, Nanos, ResourceName, apply::Totals};
 use tollgate_monitor::EndedVendorCall;
+use tollgate_scheduler::UnknownOperation;
 
 use crate::{
     call::{ReplicaError, Reply, WorkReport},
@@ -68,16 +69,7 @@ pub enum Observation {
     /// unit.
     Uncounted(Box<tollgate_limiter::UncountedLimit>),
     /// A call has named an operation that its resource does not know.
-    UnknownOperation {
-        /// The resource of the call.
-        resource: ResourceName,
-        /// The operation as the call names it.
-        operation: Label,
-        /// The operation that was probably meant.
-        meant: Option<Label>,
-        /// Whether the call counts as `meant`.
-        is_corrected: bool,
-    },
+    UnknownOperation(UnknownOperation),
 }
 
 /// The replica's state, as it is reported to monitoring on every timer tick.

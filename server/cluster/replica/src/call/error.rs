@@ -1,10 +1,14 @@
 //! The errors with which a replica rejects or fails a call.
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{Label, LogVersion, Nanos, ResourceName};
+use tollgate_limiter::{LogVersion, Nanos};
+use tollgate_scheduler::{FullQueue, QueueFull};
 
 use super::Permission;
 use crate::members::NodeId;
+
+/// The retry delay suggested to a caller that found the waiting queue full.
+const QUEUE_FULL_RETRY_AFTER: Nanos = Nanos::from_secs(1);
 
 /// The reason why a membership change or a leadership transfer was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
@@ -184,6 +188,12 @@ pub enum ReplicaError {
     },
 }
 
+impl From<QueueFull> for ReplicaError {
+    fn from(QueueFull { queue, max }: QueueFull) -> ReplicaError {
+        ReplicaError::QueueFull { queue, max, retry_after: QUEUE_FULL_RETRY_AFTER }
+    }
+}
+
 fn advise_opening(requiring: &[NodeId], silent: &[NodeId]) -> String {
     let requiring = requiring.iter().map(|id| {
         format!("the settings of node {id} require tokens: restart it without access.require_tokens (--require-tokens)")
@@ -206,26 +216,4 @@ fn advise_upgrade(needed: LogVersion, behind: &[NodeId]) -> String {
              any that will not return",
         ids.join(", ")
     )
-}
-
-/// Which bound on waiting requests was reached.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
-pub enum FullQueue {
-    /// The bound for one resource: [`tollgate_limiter::Queueing::max_waiters`].
-    #[error("resource {0}")]
-    #[n(0)]
-    Resource(#[n(0)] ResourceName),
-    /// The bound for one consumer of a resource: [`tollgate_limiter::Queueing::max_waiters_per_consumer`].
-    #[error("consumer `{0}` at this resource")]
-    #[n(1)]
-    Consumer(#[n(0)] Label),
-    /// The bound for all resources of the cluster together.
-    #[error("all resources together")]
-    #[n(2)]
-    Cluster,
-    /// One access token has too many waiting requests, counted over all resources. A token may fill only a
-    /// part of the cluster's queue.
-    #[error("the bearer of this token, at all resources")]
-    #[n(3)]
-    Token,
 }

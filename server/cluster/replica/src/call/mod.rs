@@ -4,7 +4,6 @@
 
 mod error;
 mod heartbeat;
-mod open;
 mod query;
 mod reply;
 mod work_report;
@@ -13,14 +12,14 @@ use std::{fmt, sync::Arc};
 
 use minicbor::{Decode, Encode};
 use tollgate_history::audit::{Action, Actor};
-use tollgate_limiter::{Command, JobId, LogVersion, Nanos, Priority, RequestId, SessionId, TokenId};
+use tollgate_limiter::{Command, LogVersion, Nanos, Priority, RequestId, SessionId, TokenId};
 use tollgate_monitor::{ProxyReport, ProxyRequest};
 
-pub(crate) use self::open::Worker;
+pub use tollgate_scheduler::{CallNumber, FullQueue, Wait};
+
 pub use self::{
-    error::{FullQueue, MemberRefusal, ReplicaError},
+    error::{MemberRefusal, ReplicaError},
     heartbeat::Heartbeat,
-    open::{CallNumber, OpenCall},
     query::Query,
     reply::{ClusterView, MemberChange, MemberView, Reply},
     work_report::WorkReport,
@@ -29,6 +28,22 @@ use super::members::{Member, NodeId};
 
 /// The number of a request's first attempt. The number 0 means the same.
 const FIRST_ATTEMPT: u32 = 1;
+
+/// Identifies a call that has no reply yet, within the node that decides it.
+#[derive(Debug)]
+pub struct OpenCall<C> {
+    /// Identifies the call when its client cancels it.
+    pub number: CallNumber,
+    /// Where the reply goes.
+    pub caller: C,
+}
+
+impl<C> OpenCall<C> {
+    /// Identifies a call that has just arrived.
+    pub fn new(number: CallNumber, caller: C) -> OpenCall<C> {
+        OpenCall { number, caller }
+    }
+}
 
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -99,9 +114,9 @@ pub enum Call {
     /// address.
     #[n(16)]
     Admit(#[n(0)] Member),
-    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`](tollgate_monitor::Activity) for a few seconds. The
-    /// log records only which proxies should be running, and the backlogs and problems that they may leave
-    /// behind.
+    /// Report a proxy's statistics to the leader, which shows them in its
+    /// [`Activity`](tollgate_monitor::Activity) for a few seconds. The log records only which proxies should
+    /// be running, and the backlogs and problems that they may leave behind.
     #[n(12)]
     ReportProxy(#[n(0)] Box<ProxyReport>),
     /// Ask a resource's proxies to resend failed deferred calls, or to change an import. The leader keeps the
@@ -120,48 +135,6 @@ pub enum Call {
         #[n(1)]
         call: Box<Call>,
     },
-}
-
-/// How long a request may wait in the queue. The time counts from the first attempt, even if the leader has
-/// changed since.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Wait {
-    /// The maximum wait, counted from the first attempt. It never extends beyond the call's deadline.
-    #[n(0)]
-    pub max_wait: Nanos,
-    /// How much of `max_wait` had passed when this attempt began. Larger values count as `max_wait`.
-    #[n(1)]
-    pub waited_for: Nanos,
-    /// The length of this attempt, if it is a long poll. Its client then stops listening, and sends the next
-    /// attempt.
-    #[n(2)]
-    pub long_poll: Option<Nanos>,
-    /// The client will ask again after a denial.
-    #[cbor(n(3), default, skip_if = "std::ops::Not::not")]
-    pub asks_again: bool,
-    /// The request has low priority, and shares its response with others, so it takes no turns.
-    #[cbor(n(4), default, skip_if = "std::ops::Not::not")]
-    pub is_in_batch: bool,
-    /// The job that sends the request, and comes back after a denial.
-    #[n(5)]
-    pub job: Option<JobId>,
-}
-
-impl Wait {
-    /// The wait of an attempt that is no long poll.
-    pub fn new(max_wait: Nanos, waited_for: Nanos) -> Wait {
-        Wait { max_wait, waited_for, long_poll: None, asks_again: false, is_in_batch: false, job: None }
-    }
-
-    /// Returns how long the request waited before this attempt, capped at `max_wait`.
-    pub fn before(self) -> Nanos {
-        self.waited_for.min(self.max_wait)
-    }
-
-    /// Returns how much longer the request may wait.
-    pub fn left(self) -> Nanos {
-        self.max_wait.saturating_sub(self.waited_for)
-    }
 }
 
 /// Wraps a command as a first attempt that does not wait in the queue.

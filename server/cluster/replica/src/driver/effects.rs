@@ -92,6 +92,7 @@ impl Effects {
                 self.observer.on_reply(&result, &about, limiter);
                 self.replies.push(caller, result);
             }
+            Effect::Discard(caller) => drop(caller),
             Effect::Observe(observation) => self.observer.observe(observation, limiter),
             Effect::CircuitChanged(change) => {
                 self.circuit_log.record(&change, limiter.template_of(&change.resource), clock::monotonic())

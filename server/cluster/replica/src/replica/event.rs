@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use raft::eraftpb::Message;
-use tollgate_limiter::{
-    Acquire, CircuitChange, Command, Limiter, PermitId, QueuedAhead, ResourceName, Stamp, Work,
-};
+use tollgate_limiter::{Acquire, CircuitChange, Limiter, PermitId, QueuedAhead, ResourceName, Stamp, Work};
 
 use crate::{
     call::{Call, CallNumber, OpenCall, ReplicaError, Reply},
@@ -77,6 +75,8 @@ pub enum Effect<C> {
         /// What the call was about, for the metrics.
         about: CallSubject,
     },
+    /// Drop the caller of a cancelled command, which gets no reply.
+    Discard(C),
     /// Pass this event to the [`Observer`](crate::observer::Observer).
     Observe(Observation),
     /// A log entry opened or closed a resource's circuit breaker while this node was the leader.
@@ -132,13 +132,5 @@ impl CallSubject {
     pub fn resource(&self, alternative: u32) -> Option<&ResourceName> {
         let CallSubject::Acquire(acquire) = self else { return None };
         acquire.resources().nth(usize::try_from(alternative).ok()?)
-    }
-
-    /// Returns what a command asks for, for the metrics.
-    pub(super) fn from_command(command: Command) -> CallSubject {
-        match command {
-            Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } => CallSubject::Acquire(acquire),
-            _ => CallSubject::Other,
-        }
     }
 }

@@ -9,7 +9,7 @@
 //! whether there is a leader, and lends the node to it. Each of these modules uses only those below it:
 //!
 //! * [`calls`] receives new calls, [`role`] begins and ends the leader, and [`status`] describes the replica.
-//! * [`leader`]: decides calls, proposes entries and replies.
+//! * [`leader`]: proposes the scheduler's batches, answers queries, and changes the members.
 //! * [`node`]: Raft, the state machine and the cluster clock.
 //! * [`access`] authorises calls by their token.
 //! * [`event`] defines the events and effects, and [`applied`] shows the applied entries to the simulator.
@@ -118,7 +118,7 @@ impl<C> Replica<C> {
             Event::Undelivered(permit) => self.give_back(permit),
             Event::DiskSpace { low } => self.node.set_disk_is_low(low),
             Event::Tick => self.tick(now)?,
-            Event::ShutDown => self.shut_down(),
+            Event::ShutDown => self.shut_down(now),
         }
         self.update_role(now);
         Ok(())
@@ -170,7 +170,7 @@ impl<C> Replica<C> {
         if let Some(leader) = &mut self.leader {
             leader.answer_reads(&mut self.node, now);
         }
-        self.finish_transfer();
+        self.finish_transfer(now);
         self.node.take_snapshot_if_due(self.role());
         Ok(std::mem::take(&mut self.node.effects))
     }

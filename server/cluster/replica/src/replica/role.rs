@@ -29,7 +29,7 @@ impl<C> Replica<C> {
         let leads = self.node.raw.raft.state == StateRole::Leader;
         let term = self.node.raw.raft.term;
         if let Some(deposed) = self.leader.take_if(|leader| !leads || leader.term() != term) {
-            deposed.step_down(&mut self.node);
+            deposed.step_down(&mut self.node, now);
         }
         if leads {
             let leader = self.leader.get_or_insert_with(|| Leader::new(term));
@@ -38,7 +38,7 @@ impl<C> Replica<C> {
     }
 
     /// Stops the replica. A leader first transfers its leadership.
-    pub(super) fn shut_down(&mut self) {
+    pub(super) fn shut_down(&mut self, now: ClockReading) {
         self.node.is_shutting_down = true;
         if self.node.transfer.is_some() {
             return;
@@ -48,12 +48,12 @@ impl<C> Replica<C> {
                 let to = self.node.best_voter();
                 self.node.begin_transfer(TransferReason::ShutDown, to);
             }
-            _ => self.stop(),
+            _ => self.stop(now),
         }
     }
 
     /// Completes the current transfer if it has succeeded or timed out, and replies to its caller.
-    pub(super) fn finish_transfer(&mut self) {
+    pub(super) fn finish_transfer(&mut self, now: ClockReading) {
         let Some(transfer) = &self.node.transfer else { return };
         let has_timed_out = self.node.ticks - transfer.began_at_tick >= TRANSFER_TIMEOUT_TICKS;
         if !self.is_transfer_complete(transfer) && !has_timed_out {
@@ -65,7 +65,7 @@ impl<C> Replica<C> {
         let Some(transfer) = node.transfer.take() else { return };
         match (transfer.reason, transfer.to) {
             // Only a shutdown can lack a successor.
-            (TransferReason::ShutDown, _) | (_, None) => return self.stop(),
+            (TransferReason::ShutDown, _) | (_, None) => return self.stop(now),
             (TransferReason::Operator(caller), Some(to)) => {
                 let result = node.transfer_result(to);
                 node.reply(caller, result);
@@ -84,7 +84,7 @@ impl<C> Replica<C> {
         }
         // Continue a shutdown that was requested during this transfer.
         if node.is_shutting_down {
-            self.shut_down();
+            self.shut_down(now);
         }
     }
 
@@ -102,9 +102,9 @@ impl<C> Replica<C> {
         }
     }
 
-    fn stop(&mut self) {
+    fn stop(&mut self, now: ClockReading) {
         if let Some(leader) = self.leader.take() {
-            leader.step_down(&mut self.node);
+            leader.step_down(&mut self.node, now);
         }
         self.node.effects.push(Effect::Stopped);
     }

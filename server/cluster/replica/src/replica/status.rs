@@ -27,7 +27,13 @@ impl<C> Replica<C> {
     /// The latest time, by this node's monotonic clock, at which to call [`Replica::flush`], because a
     /// waiting request may become grantable or time out then.
     pub fn next_wake(&self) -> Option<Nanos> {
-        self.leader.as_ref().and_then(Leader::next_wake)
+        self.leader.as_ref().and_then(|leader| leader.scheduler().next_wake())
+    }
+
+    /// The number of clients' commands that have neither a reply nor an
+    /// [`Effect::Discard`](super::Effect::Discard) yet.
+    pub fn open_command_count(&self) -> usize {
+        self.leader.as_ref().map_or(0, |leader| leader.scheduler().request_count())
     }
 
     /// Whether this node leads, and replies to calls.
@@ -89,7 +95,7 @@ impl<C> Replica<C> {
 
     /// Returns a copy of the current statistics of all resources.
     pub fn figures(&self, now: ClockReading) -> Figures {
-        let queue = self.leader.as_ref().map(Leader::queue);
+        let queue = self.leader.as_ref().map(|leader| leader.scheduler().queue());
         self.node.monitor.figures(self.node.machine.for_monitor(), queue, self.node.queue_time(now))
     }
 }

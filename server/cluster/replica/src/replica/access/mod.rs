@@ -43,7 +43,7 @@ impl Access<'_> {
     }
 
     /// Returns the token, unless it was revoked or has expired.
-    pub fn valid_token(&self, id: TokenId, now: WallTime) -> Option<&Token> {
+    fn valid_token(&self, id: TokenId, now: WallTime) -> Option<&Token> {
         self.machine.limiter().tokens().get(id).filter(|token| !token.has_ended(now))
     }
 

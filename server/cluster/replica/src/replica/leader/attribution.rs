@@ -5,73 +5,66 @@
 //! defines the log entry of a membership change, but leaves a field of bytes to the application: the
 //! *context*. Tollgate writes two CBOR values into it: the `Change`, and then the pair of time and actor.
 
-use std::collections::BTreeMap;
-
 use tollgate_history::audit::{Actor, Identity};
 use tollgate_limiter::{TokenId, WallTime};
 
 use super::Leader;
 use crate::{
-    call::{Call, CallNumber},
+    call::Call,
     entry::{Change, encode},
     replica::node::ReplicaState,
 };
 
-/// The callers of audited changes that this leader has not proposed yet.
+/// Who has asked for the pending membership change, and when. Only one such change runs at a time.
 #[derive(Default)]
 pub struct Attribution {
-    /// The caller of each audited command that is still in the command queue.
-    pub by_call: BTreeMap<CallNumber, Actor>,
-    /// The caller of the pending membership change. Only one such change runs at a time.
-    membership_actor: Option<Actor>,
+    actor: Option<Actor>,
     /// The cluster's current wall time. It is recorded with membership changes, because their log entries
     /// have no timestamp of their own.
     pub now: WallTime,
 }
 
+/// Returns who has made a call, if the audit log records it. During an upgrade, a node may forward a call
+/// without naming its `actor`. The call's token is then recorded instead.
+pub fn audited_actor<C>(
+    node: &ReplicaState<C>,
+    call: &Call,
+    actor: Option<Box<Actor>>,
+    token: Option<TokenId>,
+) -> Option<Box<Actor>> {
+    if !call.is_audited() {
+        return None;
+    }
+    // A new node asks to join. No operator is involved, so the cluster itself is the actor.
+    if let Call::Admit(_) = call {
+        return Some(Box::new(Identity::Cluster.into()));
+    }
+    let token = token.and_then(|id| node.machine.limiter().tokens().get(id));
+    let token_identity = token.map_or(Identity::Anonymous, |token| Identity::Token(token.name.clone()));
+    Some(actor.unwrap_or_else(|| Box::new(token_identity.into())))
+}
+
 impl<C> Leader<C> {
-    /// Remembers who made a call that is about to be executed, for the audit log. During an upgrade, a node
-    /// may forward a call without naming its caller. The call's token is then recorded instead.
-    pub(super) fn record_actor(
+    /// Remembers the actor of a membership change that is about to be requested. A change that cannot start
+    /// now must not overwrite the actor of one that is in progress.
+    pub(super) fn attribute_change(
         &mut self,
         node: &ReplicaState<C>,
-        call: &Call,
-        number: CallNumber,
         actor: Option<Box<Actor>>,
-        token: Option<TokenId>,
-    ) {
-        // Remember nothing if the call will be rejected for lack of disk space.
-        if !call.is_audited() || node.disk_is_low {
-            return;
+    ) -> &mut Self {
+        if self.can_change_members(node) {
+            self.membership.attribution.actor = actor.map(|actor| *actor);
         }
-        let token = token.and_then(|id| node.machine.limiter().tokens().get(id));
-        let token_identity = token.map_or(Identity::Anonymous, |token| Identity::Token(token.name.clone()));
-        let actor = actor.map_or(token_identity.into(), |actor| *actor);
-        // False while another membership change or a leadership transfer is in progress.
-        let can_change_members = self.can_change_members(node);
-        match call {
-            // Many commands can be queued at once, so each actor is stored under its call's number.
-            Call::Command { .. } => _ = self.attribution.by_call.insert(number, actor),
-            // A new node asks to join. No operator is involved, so the cluster itself is the actor.
-            Call::Admit(_) if can_change_members => {
-                self.attribution.membership_actor = Some(Identity::Cluster.into())
-            }
-            // The remaining audited calls are those of an operator: `AddMember`, `MoveMember` and
-            // `RemoveMember`.
-            _ if can_change_members => self.attribution.membership_actor = Some(actor),
-            // A membership change that cannot start now must not overwrite the actor of one that is in
-            // progress.
-            _ => {}
-        }
+        self
     }
 
     /// Encodes the context of a Raft configuration change: the membership change, followed by its time and
     /// caller. `has_caller` is false for a change that the leader starts by itself, such as the promotion of
     /// a learner.
     pub(super) fn change_context(&self, change: &Change, has_caller: bool) -> Vec<u8> {
-        let Attribution { membership_actor, now, .. } = &self.attribution;
+        let Attribution { actor, now } = &self.membership.attribution;
         let actor = if has_caller {
-            membership_actor.clone().unwrap_or(Identity::Anonymous.into())
+            actor.clone().unwrap_or(Identity::Anonymous.into())
         } else {
             Identity::Cluster.into()
         };

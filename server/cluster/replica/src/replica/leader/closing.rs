@@ -26,7 +26,7 @@ impl<C> Leader<C> {
         if can_record && !self.is_closing && members.all(|id| node.settings_require_tokens(*id) == Some(true))
         {
             self.is_closing = true;
-            self.command_queue.push_own(Command::CloseCluster);
+            self.scheduler.submit_own(Command::CloseCluster);
         }
     }
 }

@@ -1,19 +1,19 @@
-//! The leader decides calls, proposes log entries and replies. A [`Leader`] exists only while its node leads.
+//! The leader proposes log entries and replies. A [`Leader`] exists only while its node leads.
 //!
 //! # The path of a call
 //!
-//! 1. [`dispatch`] authorises the call and queues it. [`attribution`] notes its caller for the audit log.
-//! 2. [`proposing`] packs the queued commands into a log entry, and proposes it.
-//! 3. [`waiting`] keeps the permit requests that cannot be granted yet, until they are next.
-//! 4. [`apply`] replies once the entry is applied, and runs the controller.
+//! 1. [`dispatch`] authorises the call. It passes a command to the [`Scheduler`], which decides when the
+//!    command goes into the log, and keeps it until it ends. [`attribution`] names its caller for the audit
+//!    log.
+//! 2. [`proposing`] stamps the scheduler's next batch, and proposes it as a log entry.
+//! 3. [`apply`] applies the committed entry, and returns the results to the scheduler.
+//! 4. [`exits`] turns the commands that have ended into replies.
 //!
 //! A query needs no entry: [`reads`] answers it once a quorum has confirmed that this node still leads.
 //! [`planning`] computes work estimates in the background.
 //!
 //! # Other duties
 //!
-//! * [`sessions`] frees the slots of workers that send no heartbeats.
-//! * [`late_attempts`] gives back the permits of attempts that their clients have abandoned.
 //! * [`membership`] adds, promotes and removes members, advances upgrades, and hands over leadership.
 //! * [`closing`] records that the cluster requires tokens.
 //! * [`monitoring`] feeds the monitor, and writes its records to the log.
@@ -29,37 +29,34 @@ mod apply;
 mod attribution;
 mod closing;
 mod dispatch;
-mod late_attempts;
+mod exits;
 mod membership;
 mod monitoring;
 mod planning;
 mod proposing;
 mod reads;
-mod sessions;
-mod waiting;
 mod wall_step;
 
 use std::collections::VecDeque;
 
-use tollgate_control::Controller;
 use tollgate_limiter::{Command, LogVersion, PermitId};
 use tollgate_runtime::clock::ClockReading;
+use tollgate_scheduler::{Reachability, Scheduler};
 
 use self::{
-    attribution::Attribution,
-    late_attempts::LateAttempts,
-    membership::{DiskLag, PendingChange, RequestedRemoval},
-    proposing::{CommandQueue, Proposal},
+    membership::{DiskLag, Membership},
+    proposing::Proposal,
     reads::Reads,
-    sessions::Sessions,
-    waiting::{CallTimes, Waiters},
     wall_step::WallStep,
 };
 use super::{
     Effect,
     node::{ReplicaState, view::Role},
 };
-use crate::{call::ReplicaError, entry::Registration};
+use crate::{
+    call::{CallNumber, ReplicaError},
+    observer::Observation,
+};
 
 /// The maximum number of queued commands and queries. Further calls wait in the handle's queue.
 const QUEUED_MAX: usize = 8_192;
@@ -71,27 +68,12 @@ pub struct Leader<C> {
     /// Whether the first log entry of the term was applied. The state then contains everything that earlier
     /// leaders acknowledged.
     is_established: bool,
-    reads: Reads<C>,
-    /// The membership change that was proposed and has not completed.
-    change: Option<PendingChange<C>>,
-    /// A request to remove a member, which is not proposed until the remaining voters have proved that they
-    /// are alive.
-    removal: Option<RequestedRemoval<C>>,
-    /// The commands for the next log entries.
-    command_queue: CommandQueue<C>,
-    /// The permit requests that wait for capacity.
-    waiters: Waiters<C>,
-    late_attempts: LateAttempts,
-    /// The workers that send heartbeats.
-    sessions: Sessions<C>,
-    /// Decides to pause or slow down a resource when its vendor refuses or fails calls.
-    controller: Controller,
-    /// The callers of administrative changes, for the audit log.
-    attribution: Attribution,
+    /// The commands that are not applied yet.
+    scheduler: Scheduler<C>,
+    /// The entries that are proposed and not applied yet, one for each of the scheduler's batches in flight.
     proposals: VecDeque<Proposal<C>>,
-    /// Members' data directories and log versions to record in the next log entry, each with its caller, if
-    /// any.
-    registrations: Vec<(Registration, Option<C>)>,
+    reads: Reads<C>,
+    membership: Membership<C>,
     /// Whether a log entry must be proposed even without commands, for example to expire a lease or to record
     /// a new cluster's first timestamp.
     needs_entry: bool,
@@ -99,7 +81,6 @@ pub struct Leader<C> {
     is_closing: bool,
     disk_lag: DiskLag,
     wall_step: WallStep,
-    call_times: CallTimes,
 }
 
 impl<C> Leader<C> {
@@ -107,32 +88,28 @@ impl<C> Leader<C> {
         Leader {
             term,
             is_established: false,
-            reads: Reads::new(term),
-            change: None,
-            removal: None,
-            command_queue: CommandQueue::default(),
-            waiters: Waiters::default(),
-            late_attempts: LateAttempts::default(),
-            sessions: Sessions::default(),
-            controller: Controller::default(),
-            attribution: Attribution::default(),
+            scheduler: Scheduler::default(),
             proposals: VecDeque::new(),
-            registrations: Vec::new(),
+            reads: Reads::new(term),
+            membership: Membership::default(),
             needs_entry: false,
             is_closing: false,
             disk_lag: DiskLag::default(),
             wall_step: WallStep::NotNeeded,
-            call_times: CallTimes::default(),
         }
     }
 
     pub fn has_room(&self) -> bool {
-        self.command_queue.len() + self.reads.queued_count() < QUEUED_MAX
+        self.scheduler.queued_count() + self.reads.queued_count() < QUEUED_MAX
     }
 
     /// Whether this leader has no unapplied proposal and no pending membership change.
     pub fn is_idle(&self) -> bool {
-        self.proposals.is_empty() && self.change.is_none()
+        self.proposals.is_empty() && !self.membership.is_changing()
+    }
+
+    pub fn scheduler(&self) -> &Scheduler<C> {
+        &self.scheduler
     }
 
     pub fn term(&self) -> u64 {
@@ -160,9 +137,7 @@ impl<C> Leader<C> {
         let has_applied_own_entry = node.machine.term() == self.term;
         if !self.is_established && has_applied_own_entry {
             self.is_established = true;
-            // Give clients time to resend the requests from the previous leader's queue, so that they regain
-            // their order.
-            self.waiters.begin_grace_period(now.monotonic);
+            self.scheduler.begin_grace_period(now.monotonic);
             // The transport registers the peers' data directories, but not the leader's own.
             self.register_incarnation(node, node.config.id, node.config.incarnation, None);
         }
@@ -170,16 +145,21 @@ impl<C> Leader<C> {
 
     /// Queues a command that frees an undelivered permit.
     pub fn give_back(&mut self, permit: PermitId) {
-        self.command_queue.push_own(Command::GiveBack(permit));
+        self.scheduler.submit_own(Command::GiveBack(permit));
+    }
+
+    /// Handles a client's cancellation of a permit request.
+    pub fn cancel(&mut self, node: &mut ReplicaState<C>, number: CallNumber, now: ClockReading) {
+        self.scheduler.cancel(number, now.monotonic);
+        self.send_exits(node, now.monotonic);
     }
 
     /// Runs the leader's periodic checks.
     pub fn tick(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         self.request_entry_if_lease_is_due(node, now);
-        self.check_session_timeouts(node, now);
+        self.check_workers(node, now);
         self.sample_queues_if_due(node, now);
-        self.waiters.queue.sweep_jobs(now.monotonic);
-        self.call_times.tick(now.monotonic);
+        self.scheduler.sweep_jobs(now.monotonic);
         self.advance_upgrade(node);
         self.close_if_all_require_tokens(node);
         self.step_wall_back_if_due(node, now);
@@ -199,51 +179,37 @@ impl<C> Leader<C> {
     }
 
     /// Ends the leadership, and replies to all open calls.
-    pub fn step_down(self, node: &mut ReplicaState<C>) {
-        let leader = node.known_leader(Role::NotLeader);
-        self.forward_undelivered_permits(node);
+    pub fn step_down(self, node: &mut ReplicaState<C>, now: ClockReading) {
+        // The next leader gives these permits back. A proposed return may still commit, but giving a permit
+        // back twice is harmless.
+        node.effects.extend(self.scheduler.undelivered_permits().map(Effect::GiveBack));
+        for exit in self.scheduler.step_down() {
+            exits::send(node, exit, now.monotonic);
+        }
         node.monitor.step_down();
 
-        // A command that was not proposed had no effect. The next leader may still commit the proposals.
-        let not_proposed = self
-            .command_queue
-            .into_calls()
-            .chain(self.waiters.into_calls())
-            .chain(self.sessions.into_calls());
-        let mut commands: Vec<_> =
-            not_proposed.map(|call| (call, ReplicaError::NotLeader { leader })).collect();
-        let mut registering = Vec::new();
-        for Proposal { calls, registration_callers, .. } in self.proposals {
-            commands.extend(calls.into_iter().flatten().map(|call| (call, ReplicaError::OutcomeUnknown)));
-            registering.extend(registration_callers.into_iter().flatten());
-        }
-        commands.sort_by_key(|(call, _)| call.number);
-        for (call, error) in commands {
-            node.reply(call.caller, Err(error));
-        }
-
-        let mut not_proposed = Vec::from_iter(self.reads.into_callers());
-        not_proposed.extend(self.removal.map(|removal| removal.caller));
-        not_proposed.extend(self.registrations.into_iter().filter_map(|(_, caller)| caller));
-        for caller in not_proposed {
+        let leader = node.known_leader(Role::NotLeader);
+        let (not_proposed, changing) = self.membership.into_callers();
+        for caller in self.reads.into_callers().chain(not_proposed) {
             node.reply(caller, Err(ReplicaError::NotLeader { leader }));
         }
-        for caller in registering {
-            node.reply(caller, Err(ReplicaError::OutcomeUnknown));
-        }
-        if let Some(caller) = self.change.and_then(|change| change.caller) {
+        let registering = self.proposals.into_iter().flat_map(|proposal| proposal.registration_callers);
+        for caller in registering.flatten().chain(changing) {
             node.reply(caller, Err(ReplicaError::OutcomeUnknown));
         }
     }
 
-    /// Forwards the permits that are still to be given back to the next leader. Commands that were already
-    /// proposed may still commit, but giving a permit back twice is harmless.
-    fn forward_undelivered_permits(&self, node: &mut ReplicaState<C>) {
-        let proposed = self.proposals.iter().flat_map(|proposal| &proposal.entry.commands);
-        for command in proposed.chain(self.command_queue.commands()) {
-            if let Command::GiveBack(permit) = command {
-                node.effects.push(Effect::GiveBack(*permit));
-            }
+    /// Lets the scheduler look for workers whose heartbeats have stopped.
+    fn check_workers(&mut self, node: &mut ReplicaState<C>, now: ClockReading) {
+        let members = node.machine.members().by_id.keys();
+        let reachability = Reachability {
+            peers_in_contact: members.filter(|id| node.recent_peer(**id).is_some()).count(),
+            is_overloaded: !self.has_room(),
+        };
+        let permits = self.scheduler.check_workers(reachability, node.context(node.queue_time(now)));
+        self.send_exits(node, now.monotonic);
+        if permits > 0 {
+            node.observe(Observation::WorkersSilent { permits });
         }
     }
 }

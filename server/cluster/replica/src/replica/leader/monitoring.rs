@@ -63,7 +63,7 @@ impl<C> Leader<C> {
         if !is_due || self.proposals.iter().any(|proposal| !proposal.entry.queues.is_empty()) {
             return Vec::new();
         }
-        node.monitor.queue_lengths(self.queue(), node.machine.limiter())
+        node.monitor.queue_lengths(self.scheduler.queue(), node.machine.limiter())
     }
 }
 

@@ -23,7 +23,7 @@ impl<C> Leader<C> {
         let resources: BTreeSet<_> = work.steps.iter().map(|step| &step.resource).collect();
         let mut ahead = Vec::new();
         for resource in resources {
-            for waiting in self.waiters.queue.consumers(resource, queue_time) {
+            for waiting in self.scheduler.queue().consumers(resource, queue_time) {
                 let requests = count_served_before(&waiting, work.priority);
                 if requests > 0 {
                     ahead.push(QueuedAhead {

@@ -165,13 +165,17 @@ impl<C> Leader<C> {
                 let mut usage =
                     limiter.usage(stamp, &name, scope_value.as_ref(), counters_max, HELD_SLOTS_MAX);
                 if let Some(usage) = &mut usage {
-                    tollgate_monitor::add_waiting(usage, self.queue(), limiter, queue_time);
+                    tollgate_monitor::add_waiting(usage, self.scheduler.queue(), limiter, queue_time);
                     usage.storage_full = node.disk_is_low;
                     usage.wall_lead = node.wall_lead(now);
                     node.access().hide_foreign_permits(&mut usage.held, token);
                 }
-                let troubles =
-                    node.monitor.troubles(&name, node.machine.for_monitor(), self.queue(), queue_time);
+                let troubles = node.monitor.troubles(
+                    &name,
+                    node.machine.for_monitor(),
+                    self.scheduler.queue(),
+                    queue_time,
+                );
                 Reply::Usage(usage.map(Box::new), Some(Box::new(troubles)))
             }
             Query::History { period, resource, within } => {
@@ -194,7 +198,7 @@ impl<C> Leader<C> {
                 let state = node.machine.for_monitor();
                 Reply::Activity(Box::new(node.monitor.activity(
                     state,
-                    self.queue(),
+                    self.scheduler.queue(),
                     node.disk_is_low,
                     queue_time,
                 )))

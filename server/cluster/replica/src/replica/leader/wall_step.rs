@@ -36,8 +36,8 @@ impl<C> Leader<C> {
                     seconds = lead.0 / Nanos::from_secs(1).0,
                     "the clocks are behind the log's wall time, which steps back"
                 );
-                self.command_queue
-                    .push_own(Command::StepWallBack(node.machine.limiter().now().before(lead).wall));
+                self.scheduler
+                    .submit_own(Command::StepWallBack(node.machine.limiter().now().before(lead).wall));
                 WallStep::Pending
             }
             (unconfirmed, Some(_)) => unconfirmed,
@@ -49,7 +49,7 @@ impl<C> Leader<C> {
         let is_step = |command: &Command| matches!(command, Command::StepWallBack(_));
         if self.wall_step == WallStep::Pending && applied.commands.iter().any(is_step) {
             self.wall_step = WallStep::NotNeeded;
-            self.recheck_all_waiting();
+            self.scheduler.recheck_all_waiting();
         }
     }
 }

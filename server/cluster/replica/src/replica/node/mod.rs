@@ -32,6 +32,7 @@ use tollgate_limiter::{CommandResult, Stamp};
 use tollgate_monitor::Monitor;
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
+use tollgate_scheduler::Context;
 
 use self::{
     arrivals::ArrivalTimes, peers::PeerState, ready::Writes, snapshots::Snapshots, stall::StallDetector,
@@ -160,6 +161,18 @@ impl<C> ReplicaState<C> {
 
     pub fn queue_time(&self, now: ClockReading) -> QueueTime {
         QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) }
+    }
+
+    /// What the scheduler reads of this node.
+    pub fn context(&self, now: QueueTime) -> Context<'_> {
+        Context {
+            limiter: self.machine.limiter(),
+            releases: &self.releases,
+            now,
+            applied_index: self.machine.index(),
+            last_index: self.last_index(),
+            disk_is_low: self.disk_is_low,
+        }
     }
 
     /// The index of the last entry in the log.

@@ -112,11 +112,11 @@ impl Cluster {
             Effect::Beat { .. } if !self.sends_status_reports => {}
             Effect::Beat { index, digest, health } => self.broadcast_status_report(id, index, digest, health),
             Effect::Observe(Observation::Committed { commands, .. }) => self.committed_commands += commands,
-            Effect::Observe(Observation::UnknownOperation { operation, meant, .. }) => {
-                self.unknown_operations.push((operation, meant))
+            Effect::Observe(Observation::UnknownOperation(unknown)) => {
+                self.unknown_operations.push((unknown.operation, unknown.meant))
             }
             Effect::Observe(Observation::PermitsGivenBack(permits)) => self.returned_permit_count += permits,
-            Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Members(_) => {}
+            Effect::Discard(_) | Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Members(_) => {}
             Effect::GiveBack(permit) => self.forwarded_permits.push(permit),
             Effect::Stopped => self.exit_process(id, Ok(())),
         }

@@ -23,8 +23,9 @@ mod upgrade;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 use tracing::info;
 
-pub use self::{removal::RequestedRemoval, slow_disk::DiskLag};
-use super::Leader;
+use self::removal::RequestedRemoval;
+pub use self::slow_disk::DiskLag;
+use super::{Leader, attribution::Attribution};
 use crate::{
     call::{MemberChange, MemberRefusal, ReplicaError, Reply},
     entry::{Change, Registration},
@@ -32,10 +33,22 @@ use crate::{
     replica::node::ReplicaState,
 };
 
+/// The changes of the members that this leader has in progress.
+pub struct Membership<C> {
+    change: Option<PendingChange<C>>,
+    /// A request to remove a member, which is not proposed until the remaining voters have proved that they
+    /// are alive.
+    removal: Option<RequestedRemoval<C>>,
+    /// Members' data directories and log versions to record in the next log entry, each with its caller, if
+    /// any.
+    pub registrations: Vec<(Registration, Option<C>)>,
+    pub attribution: Attribution,
+}
+
 /// A membership change that was proposed and has not completed.
-pub struct PendingChange<C> {
+struct PendingChange<C> {
     /// `None` if the leader has started the change by itself, to promote a learner.
-    pub caller: Option<C>,
+    caller: Option<C>,
     change: Change,
     /// The index of the log entry that holds the change.
     index: u64,
@@ -50,6 +63,31 @@ enum Stage {
     InForce {
         last_index: u64,
     },
+}
+
+impl<C> Default for Membership<C> {
+    fn default() -> Self {
+        Membership {
+            change: None,
+            removal: None,
+            registrations: Vec::new(),
+            attribution: Attribution::default(),
+        }
+    }
+}
+
+impl<C> Membership<C> {
+    /// Whether a change is proposed and has not completed.
+    pub fn is_changing(&self) -> bool {
+        self.change.is_some()
+    }
+
+    /// Returns the callers whose requests are not proposed, and the caller of the proposed change.
+    pub fn into_callers(self) -> (impl Iterator<Item = C>, Option<C>) {
+        let removing = self.removal.map(|removal| removal.caller);
+        let registering = self.registrations.into_iter().filter_map(|(_, caller)| caller);
+        (removing.into_iter().chain(registering), self.change.and_then(|change| change.caller))
+    }
 }
 
 impl<C> PendingChange<C> {
@@ -115,7 +153,9 @@ impl<C> Leader<C> {
             Some(member) if member.incarnation.is_some() => Err(MemberRefusal::WipedData(id)),
             Some(_) => {
                 // Nothing is recorded yet. The caller gets its reply when the log entry is applied.
-                self.registrations.push((Registration { id, incarnation, log_version: None }, caller));
+                self.membership
+                    .registrations
+                    .push((Registration { id, incarnation, log_version: None }, caller));
                 return;
             }
         };
@@ -127,8 +167,8 @@ impl<C> Leader<C> {
     /// Whether this leader is established, and no membership change or leadership transfer is in progress.
     pub(super) fn can_change_members(&self, node: &ReplicaState<C>) -> bool {
         self.is_established
-            && self.change.is_none()
-            && self.removal.is_none()
+            && self.membership.change.is_none()
+            && self.membership.removal.is_none()
             && node.transfer.is_none()
             && !node.machine.is_joint()
             && !node.raw.raft.has_pending_conf()
@@ -143,7 +183,7 @@ impl<C> Leader<C> {
         raft_change.set_context(self.change_context(&change, caller.is_some()).into());
         if node.raw.propose_conf_change(Vec::new(), raft_change).is_ok() {
             let index = node.last_index();
-            self.change = Some(PendingChange { caller, change, index, stage: Stage::Proposed });
+            self.membership.change = Some(PendingChange { caller, change, index, stage: Stage::Proposed });
         } else {
             refuse_as_busy(node, caller);
         }
@@ -157,7 +197,9 @@ impl<C> Leader<C> {
     /// old configuration, and count a removed member towards a quorum.
     pub(super) fn finish_change(&mut self, node: &mut ReplicaState<C>, index: u64) {
         self.record_change_in_force(node, index);
-        let Some(done) = self.change.take_if(|pending| pending.is_complete_at(index)) else { return };
+        let Some(done) = self.membership.change.take_if(|pending| pending.is_complete_at(index)) else {
+            return;
+        };
         match done.change {
             Change::Promote(id) => info!("node {id} has caught up: it votes from now on"),
             Change::Replace { old, new } => {
@@ -181,7 +223,7 @@ impl<C> Leader<C> {
     /// If the pending change has taken effect with the entry at `index`, records that, and proposes the empty
     /// entry that will complete the change.
     fn record_change_in_force(&mut self, node: &mut ReplicaState<C>, index: u64) {
-        let Some(change) = &mut self.change else { return };
+        let Some(change) = &mut self.membership.change else { return };
         if change.stage != Stage::Proposed || index < change.index || node.machine.is_joint() {
             return;
         }
@@ -193,7 +235,7 @@ impl<C> Leader<C> {
     /// follows. Writing that entry makes a quorum store on disk that the change is committed. Raft drops
     /// proposals during a leadership transfer, so this is tried again if the transfer fails.
     pub(super) fn propose_after_change(&mut self, node: &mut ReplicaState<C>) {
-        let change = self.change.as_ref();
+        let change = self.membership.change.as_ref();
         let last = node.last_index();
         let needs_later_entry =
             change.is_some_and(|change| change.stage == Stage::InForce { last_index: last });
@@ -205,7 +247,7 @@ impl<C> Leader<C> {
     /// Rejects the membership change that was proposed at `index`, if any. Called when Raft has replaced the
     /// entry with an empty entry, which it does while another change is pending.
     pub(super) fn refuse_dropped_change(&mut self, node: &mut ReplicaState<C>, index: u64) {
-        if let Some(dropped) = self.change.take_if(|pending| pending.index == index) {
+        if let Some(dropped) = self.membership.change.take_if(|pending| pending.index == index) {
             refuse_as_busy(node, dropped.caller);
         }
     }

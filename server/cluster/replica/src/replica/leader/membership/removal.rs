@@ -43,7 +43,8 @@ impl<C> Leader<C> {
             refuse_as_busy(node, Some(caller));
         } else {
             let index = node.last_index();
-            self.removal = Some(RequestedRemoval { caller, id, requested_at_tick: node.ticks, index });
+            self.membership.removal =
+                Some(RequestedRemoval { caller, id, requested_at_tick: node.ticks, index });
             self.decide_removal(node);
         }
     }
@@ -51,7 +52,7 @@ impl<C> Leader<C> {
     /// Starts the requested removal once the remaining voters are known to form a quorum, or rejects it after
     /// a timeout.
     pub fn decide_removal(&mut self, node: &mut ReplicaState<C>) {
-        let Some(removal) = &self.removal else {
+        let Some(removal) = &self.membership.removal else {
             return;
         };
         let RequestedRemoval { id, requested_at_tick, .. } = *removal;
@@ -60,7 +61,7 @@ impl<C> Leader<C> {
         if !keeps_quorum && node.ticks - requested_at_tick < REMOVAL_TICKS {
             return;
         }
-        let Some(RequestedRemoval { caller, .. }) = self.removal.take() else { return };
+        let Some(RequestedRemoval { caller, .. }) = self.membership.removal.take() else { return };
         if !keeps_quorum {
             let refusal = MemberRefusal::QuorumLost { without: id, missing };
             node.refuse_change(caller, refusal);

@@ -11,11 +11,13 @@ impl<C> Leader<C> {
     /// switches to that version. Also records each member's announced version in the replicated state.
     pub fn advance_upgrade(&mut self, node: &ReplicaState<C>) {
         // Wait until no proposal is pending, because a pending log entry may already record the new versions.
-        if self.is_idle() && self.registrations.is_empty() {
+        if self.is_idle() && self.membership.registrations.is_empty() {
             self.needs_entry |= node.common_log_version() > node.machine.log_version();
             let new_announcements = unrecorded_announcements(node);
             // No caller waits for a reply to these registrations.
-            self.registrations.extend(new_announcements.into_iter().map(|registration| (registration, None)));
+            self.membership
+                .registrations
+                .extend(new_announcements.into_iter().map(|registration| (registration, None)));
         }
     }
 }

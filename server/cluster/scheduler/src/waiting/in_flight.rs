@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 
 use tollgate_limiter::{Command, Limiter, ResourceName, Stamp};
 
-use crate::replica::leader::proposing::{DraftEntry, Proposal};
+use crate::Batch;
 
 /// The maximum number of proposed commands that are simulated on a copy of a resource. If a resource has
-/// more, the leader grants none of its waiting requests until Raft has applied those commands.
+/// more, the leader grants none of its waiting requests until those commands are applied.
 const DRY_RUN_COMMANDS_MAX: usize = 1_024;
 
 /// Whether the command's resource is known in advance. A request that accepts alternatives cannot be
@@ -20,14 +20,15 @@ fn has_fixed_resource(command: &Command) -> bool {
     }
 }
 
-/// The commands that are not applied yet: the leader's proposals, and the log entry that it is building.
-pub struct InFlight<'a, C> {
+/// The commands that are not applied yet.
+pub struct InFlight<'a> {
     pub limiter: &'a Limiter,
-    pub proposals: &'a VecDeque<Proposal<C>>,
-    pub draft: Option<(&'a DraftEntry<C>, Stamp)>,
+    pub proposed: &'a VecDeque<Batch>,
+    /// The batch that is being built.
+    pub draft: Option<&'a Batch>,
 }
 
-impl<C> InFlight<'_, C> {
+impl InFlight<'_> {
     /// Whether the leader may grant a waiting request of `resource` now. Normally it first waits until the
     /// resource's proposed commands are applied. It skips that wait for a resource with concurrency slots,
     /// because free slots would stay unused meanwhile.
@@ -91,13 +92,6 @@ impl<C> InFlight<'_, C> {
 
     /// The commands that debit the resource or free its slots, in the order of the log.
     fn commands(&self, resource: &ResourceName) -> impl Iterator<Item = (Stamp, &Command)> {
-        let proposed = self.proposals.iter().flat_map(|proposal| {
-            proposal.by_resource.select(resource, proposal.entry.stamp, &proposal.entry.commands)
-        });
-        let drafted = self
-            .draft
-            .into_iter()
-            .flat_map(|(draft, stamp)| draft.by_resource.select(resource, stamp, draft.entry.commands()));
-        proposed.chain(drafted)
+        self.proposed.iter().chain(self.draft).flat_map(|batch| batch.commands_of(resource))
     }
 }

@@ -1,20 +1,18 @@
 //! Authorises each call that needs the leader, notes its caller for the audit log, and passes it to the code
 //! that handles it.
 //!
-//! A command, such as a permit request, then waits for the next log entry. A query waits until a quorum has
+//! A command, such as a permit request, goes to the scheduler. A query waits until a quorum has
 //! confirmed that this node still leads.
-
-mod operation_names;
 
 use tollgate_history::audit::Actor;
 use tollgate_limiter::{Command, TokenId, WallTime};
-use tollgate_queue::MAX_WAITERS;
 use tollgate_runtime::clock::ClockReading;
+use tollgate_scheduler::{OperationNames, Submission};
 
-use self::operation_names::normalise_operation_names;
-use super::{Leader, closing::check_may_open, reads::Read, waiting::queue_full};
+use super::{Leader, attribution::audited_actor, closing::check_may_open, reads::Read};
 use crate::{
-    call::{Call, FullQueue, OpenCall, ReplicaError, Reply, Worker},
+    call::{Call, OpenCall, Query, ReplicaError, Reply},
+    observer::Observation,
     replica::{access::EarlyReply, node::ReplicaState},
 };
 
@@ -33,15 +31,15 @@ impl<C> Leader<C> {
             call => (Ok(call), None),
         };
         match allowed {
-            Ok(call) => {
+            Ok(mut call) => {
                 if matches!(call, Call::Command { command: Command::OpenCluster, .. })
                     && let Err(refusal) = check_may_open(node)
                 {
                     return node.reply(open.caller, Err(refusal));
                 }
-                let call = normalise_operation_names(node, call);
-                self.record_actor(node, &call, open.number, actor, token);
-                self.dispatch_call(node, call, token, open, now);
+                normalise_operation_names(node, &mut call);
+                let actor = audited_actor(node, &call, actor, token);
+                self.dispatch_call(node, call, token, actor, open, now);
             }
             Err(rejection) => self.reject_once_confirmed(rejection, open.caller),
         }
@@ -58,12 +56,8 @@ impl<C> Leader<C> {
     ) -> Result<Call, EarlyReply> {
         let call = node.access().authorise(id, call, now)?;
         if call.wait().is_some() {
-            let limiter = node.machine.limiter();
-            let team = limiter.tokens().team(id);
-            let max = limiter.share(Some(team), MAX_WAITERS as u64);
-            if self.waiters.open.count(team) >= max {
-                return Err(Box::new(Err(queue_full(FullQueue::Token, max))));
-            }
+            let share = self.scheduler.check_share_of_queue(id, node.machine.limiter());
+            share.map_err(|full| Box::new(Err(full.into())))?;
         }
         Ok(call)
     }
@@ -74,14 +68,15 @@ impl<C> Leader<C> {
         node: &mut ReplicaState<C>,
         call: Call,
         token: Option<TokenId>,
-        mut open: OpenCall<C>,
+        actor: Option<Box<Actor>>,
+        open: OpenCall<C>,
         now: ClockReading,
     ) {
-        let team = token.map(|id| node.machine.limiter().tokens().team(id));
         match call {
             Call::Heartbeat(heartbeat) => {
-                let worker = Worker { team, session: heartbeat.session };
-                self.receive_heartbeat(node, &worker, &heartbeat.permits, now);
+                let context = node.context(node.queue_time(now));
+                self.scheduler.heartbeat(token, heartbeat.session, &heartbeat.permits, context);
+                self.send_exits(node, now.monotonic);
                 node.reply(open.caller, Ok(Reply::HeartbeatReceived));
             }
             Call::Query(query) => self.reads.queue(Read::Query(query, token), open.caller),
@@ -104,15 +99,10 @@ impl<C> Leader<C> {
             Call::Command { command, attempt, wait, session } => {
                 let begins_wait = attempt <= 1 && wait.is_some_and(|wait| !wait.asks_again);
                 node.monitor.record_arrival(&command, begins_wait);
-                open.token = token;
-                open.is_retry = attempt > 1;
-                open.attempt = attempt;
-                if let Some(wait) = wait {
-                    open.begin_wait(wait, now.monotonic);
-                    self.waiters.open.track_outside_queue(open.number, team);
-                }
-                let worker = session.map(|session| Worker { team, session });
-                self.queue_client_command(node, command, worker, open, now);
+                let OpenCall { number, caller } = open;
+                let submission = Submission { number, caller, command, attempt, wait, session, token, actor };
+                self.scheduler.submit(submission, node.context(node.queue_time(now)));
+                self.send_exits(node, now.monotonic);
             }
             // These variants cannot occur here: `OfToken` and `OfActor` are already unwrapped, and any node
             // handles `CountWork`. If a malformed call nests its wrappers, it is rejected like a call with an
@@ -120,31 +110,31 @@ impl<C> Leader<C> {
             Call::OfToken { .. } | Call::OfActor { .. } | Call::CountWork(_) => {
                 node.reply(open.caller, Err(ReplicaError::TokenEnded))
             }
-            Call::AddMember(member) => self.add_member(node, member, open.caller),
+            Call::AddMember(member) => {
+                self.attribute_change(node, actor).add_member(node, member, open.caller)
+            }
             // Unlike `AddMember`, this adds a node that has no id yet.
-            Call::Admit(member) => self.admit(node, member, open.caller),
-            Call::MoveMember(member) => self.move_member(node, member, open.caller),
-            Call::RemoveMember(id) => self.remove_member(node, id, open.caller),
+            Call::Admit(member) => self.attribute_change(node, actor).admit(node, member, open.caller),
+            Call::MoveMember(member) => {
+                self.attribute_change(node, actor).move_member(node, member, open.caller)
+            }
+            Call::RemoveMember(id) => self.attribute_change(node, actor).remove_member(node, id, open.caller),
             Call::RegisterIncarnation { id, incarnation } => {
                 self.register_incarnation(node, id, incarnation, Some(open.caller))
             }
         }
     }
+}
 
-    /// Queues a client's command for the next log entry, and records that its worker is alive.
-    fn queue_client_command(
-        &mut self,
-        node: &mut ReplicaState<C>,
-        command: Command,
-        worker: Option<Worker>,
-        mut open: OpenCall<C>,
-        now: ClockReading,
-    ) {
-        open.worker.clone_from(&worker);
-        self.command_queue.push_for_client(command, open);
-        // A request shows that its worker is alive, like a heartbeat that lists no permits.
-        if let Some(worker) = worker {
-            self.receive_heartbeat(node, &worker, &[], now);
-        }
+/// Gives the operations of a call their defined spelling, and reports those that are unknown.
+fn normalise_operation_names<C>(node: &mut ReplicaState<C>, call: &mut Call) {
+    let names = OperationNames::new(node.machine.limiter(), &node.config.default_labels);
+    let unknown = match call {
+        Call::Command { command, .. } => names.normalise_command(command),
+        Call::Query(Query::Estimate(work)) => names.normalise_work(work),
+        _ => return,
+    };
+    for operation in unknown {
+        node.observe(Observation::UnknownOperation(operation));
     }
 }
