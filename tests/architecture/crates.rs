@@ -107,6 +107,20 @@ pub fn workspace_crates() -> BTreeMap<String, Crate> {
     crates
 }
 
+/// Collects a crate's dependencies, and follows those that are members of the workspace.
+fn needed_by<'a>(crates: &'a BTreeMap<String, Crate>, name: &'a str) -> BTreeSet<&'a str> {
+    let mut needed = BTreeSet::new();
+    let mut pending = vec![name];
+    while let Some(name) = pending.pop() {
+        if needed.insert(name)
+            && let Some(member) = crates.get(name)
+        {
+            pending.extend(member.dependencies.iter().map(String::as_str));
+        }
+    }
+    needed
+}
+
 #[test]
 fn no_crate_depends_on_a_forbidden_part_of_the_workspace() {
     let crates = workspace_crates();
@@ -125,20 +139,24 @@ fn no_crate_depends_on_a_forbidden_part_of_the_workspace() {
 #[test]
 fn the_node_needs_no_database_driver_and_no_terminal_library() {
     let crates = workspace_crates();
-
-    // Collect the node's dependencies, and follow those that are members of the workspace.
-    let mut needed = BTreeSet::new();
-    let mut pending = vec!["tollgate-node"];
-    while let Some(name) = pending.pop() {
-        if needed.insert(name)
-            && let Some(member) = crates.get(name)
-        {
-            pending.extend(member.dependencies.iter().map(String::as_str));
-        }
-    }
+    let needed = needed_by(&crates, "tollgate-node");
 
     assert!(needed.contains("raft-engine"), "the search must reach the dependencies of other crates");
     for library in ["rusqlite", "tokio-postgres", "ratatui", "crossterm"] {
         assert!(!needed.contains(library), "the node depends on {library}");
+    }
+}
+
+#[test]
+fn the_scheduler_and_the_monitor_know_neither_raft_nor_the_replica_nor_each_other() {
+    let crates = workspace_crates();
+    for (name, sibling) in
+        [("tollgate-scheduler", "tollgate-monitor"), ("tollgate-monitor", "tollgate-scheduler")]
+    {
+        let needed = needed_by(&crates, name);
+        assert!(needed.contains("tollgate-model"), "the search must reach the dependencies of other crates");
+        for forbidden in ["raft", "tollgate-replica", sibling] {
+            assert!(!needed.contains(forbidden), "{name} depends on {forbidden}");
+        }
     }
 }

@@ -15,8 +15,9 @@
 //!    queue of the replica, and [`replies`] returns its reply.
 //! 2. [`driver`] connects async code to the replica. It awaits calls, peer messages, finished writes and
 //!    ticks, hands them to the replica, and carries out the effects. It decides nothing.
-//! 3. [`replica`] holds Raft's `RawNode`, the state machine and the waiting calls. The leader packs queued
-//!    commands into one log entry ([`entry`]), timestamps it with [`cluster_time`], and proposes it.
+//! 3. [`replica`] holds Raft's `RawNode` and the state machine. The leader's [scheduler](tollgate_scheduler)
+//!    keeps the open commands, and chooses the next batch. The leader timestamps that batch with
+//!    [`cluster_time`], and proposes it as one log [`entry`].
 //! 4. [`log_writer`] is the thread that makes log writes durable, through [`storage`]: data directory, log
 //!    and snapshot files. Raft itself reads the log from memory ([`log`]).
 //! 5. A committed entry is applied to the [`machine`]: the limiter and the [`members`] of the cluster. The

@@ -1,17 +1,17 @@
 //! Decides which requests go into the next log entry, and which are answered without one.
 //!
 //! The leader owns one [`Scheduler`] for its term. The scheduler knows nothing of Raft, does no I/O and reads
-//! no clock: each step gets the applied state and the time as a [`Context`]. A *request* is a client's command
-//! that has no reply yet. The type parameter `C` is its *caller*, to which the reply goes.
+//! no clock: each step gets the applied state and the time as a [`Context`]. A *request* is a client's
+//! command that has no reply yet. The type parameter `C` is its *caller*, to which the reply goes.
 //!
 //! # One round
 //!
 //! 1. [`Scheduler::submit`] admits a request.
-//! 2. [`Scheduler::next_batch`] chooses the commands of the next log entry. The leader proposes that [`Batch`],
-//!    and returns it with [`Scheduler::proposed`] or [`Scheduler::dropped`].
-//! 3. Once the entry is committed, the leader takes its commands with [`Scheduler::take_committed`], and applies
-//!    them between [`Scheduler::before_apply`] and [`Scheduler::after_apply`]. [`Scheduler::finish`] then gets
-//!    the results.
+//! 2. [`Scheduler::next_batch`] chooses the commands of the next log entry. The leader proposes that
+//!    [`Batch`], and returns it with [`Scheduler::proposed`] or [`Scheduler::dropped`].
+//! 3. Once the entry is committed, the leader takes its commands with [`Scheduler::take_committed`], and
+//!    applies them between [`Scheduler::before_apply`] and [`Scheduler::after_apply`]. [`Scheduler::finish`]
+//!    then gets the results.
 //! 4. After each of these steps, [`Scheduler::take_exits`] yields the requests that have ended.
 //!
 //! [`requests`] lists the stages in which a request can wait, and [`Ending`] the ways in which it can end.

@@ -10,8 +10,8 @@ use tollgate_limiter::{Command, CommandOutcome, CommandResult};
 use crate::{Committed, Context, Ending, Refusal, Scheduler, requests::OpenAcquire};
 
 impl<C> Scheduler<C> {
-    /// Ends the requests of a batch whose entry was just applied, or sends them back to wait. Takes one result
-    /// for each command out of `results`.
+    /// Ends the requests of a batch whose entry was just applied, or sends them back to wait. Takes one
+    /// result for each command out of `results`.
     pub fn finish(
         &mut self,
         Committed(tickets): Committed,

@@ -45,8 +45,8 @@ impl<C> Scheduler<C> {
     }
 
     /// Handles a batch that the log has not accepted. Its permit requests go back to wait if they have time
-    /// left, and all other requests are refused. The leader's own commands are queued again, because no client
-    /// would resend them.
+    /// left, and all other requests are refused. The leader's own commands are queued again, because no
+    /// client would resend them.
     pub fn dropped(&mut self, batch: Batch, context: Context<'_>) {
         let context = context.at(batch.time());
         // The waiting queue had counted on the dropped commands, so it must check their resources again.
@@ -69,8 +69,8 @@ impl<C> Scheduler<C> {
         self.requests.queued.put_back_own(own_commands);
     }
 
-    /// Takes the oldest batch in flight, whose entry is now committed. Returns its commands, and the handle for
-    /// [`Scheduler::finish`].
+    /// Takes the oldest batch in flight, whose entry is now committed. Returns its commands, and the handle
+    /// for [`Scheduler::finish`].
     ///
     /// # Panics
     ///

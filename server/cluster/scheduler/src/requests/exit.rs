@@ -26,8 +26,9 @@ pub struct Exit<C> {
 pub enum Ending {
     /// A command other than a permit request was applied, with this result.
     Applied(Box<CommandResult>),
-    /// A permit request was granted or denied, or has failed. A grant always comes from the log. A denial or an
-    /// error can also come from the applied state: when the request is first decided, or when its time is up.
+    /// A permit request was granted or denied, or has failed. A grant always comes from the log. A denial or
+    /// an error can also come from the applied state: when the request is first decided, or when its time is
+    /// up.
     Decided {
         /// The request.
         acquire: Arc<Acquire>,
