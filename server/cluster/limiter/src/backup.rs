@@ -10,9 +10,8 @@
 
 use minicbor::{Decode, Decoder, Encode};
 
-use crate::model::{Founding, LogVersion, Stamp, Token, WallTime};
-
 pub use crate::model::backup::{FORMAT, Unusable};
+use crate::model::{Founding, LogVersion, Stamp, Token, WallTime};
 
 const MAGIC: &[u8; 8] = b"TOLLBKUP";
 

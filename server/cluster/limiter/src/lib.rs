@@ -63,16 +63,32 @@
 // `clippy.toml` bans the float types by name. This lint catches floats whose type is inferred.
 #![deny(clippy::float_arithmetic)]
 
-pub mod apply;
+mod apply;
 pub mod backup;
+mod call;
+mod catalog;
+mod collections;
 pub mod counter;
-pub mod estimate;
-mod replay;
+mod health;
+mod limits;
+mod permits;
+mod query;
+mod resource;
+mod results;
 pub mod small_steps;
-pub mod state;
+#[cfg(test)]
+mod tests;
 
-pub use apply::{
-    BlockingKey, ExpiredLease, Forecast, Freed, Grouping, Holder, Limiter, Load, Obstacle, Passage,
-    ResourceFigures, ResourcesCopy, Spelling, UncountedLimit, UrgentTraffic, WaitLine,
-};
 pub use tollgate_model::{self as model, *};
+
+pub use self::{
+    apply::{Corrupt, Limiter, Totals},
+    catalog::{Holder, READ_AHEAD},
+    limits::UncountedLimit,
+    permits::ExpiredLease,
+    query::{
+        BlockingKey, Forecast, Freed, Grouping, HORIZON, Load, Obstacle, Passage, ResourceFigures,
+        ResourcesCopy, Spelling, UrgentTraffic, WaitLine,
+    },
+    resource::MAX_RESOURCES,
+};

@@ -4,7 +4,7 @@
 //! Monitoring also receives [`Progress`] on every tick, and can request
 //! [`Figures`](tollgate_monitor::Figures) at any time.
 
-use tollgate_limiter::{Limiter, Nanos, ResourceName, apply::Totals};
+use tollgate_limiter::{Limiter, Nanos, ResourceName, Totals};
 use tollgate_monitor::EndedVendorCall;
 use tollgate_scheduler::UnknownOperation;
 

@@ -18,56 +18,25 @@
 //!
 //! After the call, `permits/` releases the permit, and `feedback/` applies the vendor's response.
 
-pub(crate) mod acquiring;
-mod administration;
-pub(crate) mod budgets;
-mod counters;
 mod digest;
-mod expire;
-pub(crate) mod feedback;
-mod monitoring;
-pub(crate) mod operations;
-pub(crate) mod permits;
-mod results;
-mod waiting;
-mod wall_step;
-
-#[cfg(test)]
-mod bounds;
-#[cfg(test)]
-mod properties;
 
 use std::convert::Infallible;
 
 use minicbor::{Decode, Encode, encode::Write};
 
-pub use self::{
-    administration::teams::Holder,
-    expire::ExpiredLease,
-    monitoring::{ResourceFigures, ResourcesCopy, uncounted::UncountedLimit},
-    operations::spelling::Spelling,
-    waiting::{
-        forecast::{Forecast, Load},
-        freed::Freed,
-        line::WaitLine,
-        obstacle::Obstacle,
-        preview::Passage,
-        queue_view::{BlockingKey, Grouping},
-        turns::UrgentTraffic,
-    },
-};
-use self::{counters::CounterBytes, monitoring::last_entry::LastEntry};
 use crate::{
+    catalog::{READ_AHEAD, Resources, Restore, Templates},
+    collections::{CowMap, TeamIndex},
     counter::WallStep,
+    limits::{CounterBytes, UncountedLimit},
     model::{
         CallChange, CircuitChange, CircuitState, ClusterTime, Command, CommandOutcome, CommandResult,
         LogVersion, PermitId, QuotaChange, RefreshClaim, RequestId, ResourceName, ResourcePattern, Stamp,
         StoredResource, TokenId, Tokens,
     },
-    state::{
-        CowMap, Invalidations, Permits, READ_AHEAD, RefreshClaims, RequestIds, ResourceState, Resources,
-        Restore, ResultEnds, TeamIndex, Templates,
-    },
+    permits::{LastEntry, Permits, RequestIds},
+    resource::ResourceState,
+    results::{Invalidations, RefreshClaims, ResultEnds},
 };
 
 /// The limiter's state machine. Cloning is cheap because clones share unchanged memory, so a snapshot can be
@@ -76,75 +45,75 @@ use crate::{
 pub struct Limiter {
     /// The timestamp of the last applied log entry.
     #[n(0)]
-    now: Stamp,
+    pub(crate) now: Stamp,
     /// A running hash of all results, which shows whether nodes have diverged.
     #[n(1)]
-    digest: u64,
+    pub(crate) digest: u64,
     /// The number of permits ever granted, which is also the last permit id.
     #[n(2)]
-    permits_granted: u64,
+    pub(crate) permits_granted: u64,
     /// The number of resource definitions ever stored, and of other changes of templates. Each definition
     /// takes the next number as its generation (version number).
     #[n(3)]
-    definitions_stored: u64,
+    pub(crate) definitions_stored: u64,
     #[n(4)]
-    leases_expired: u64,
+    pub(crate) leases_expired: u64,
     #[n(5)]
     pub(crate) resources: Resources,
     #[n(6)]
     pub(crate) permits: Permits,
     /// The ids of recently granted requests, so that a retried request gets the same permit again.
     #[n(7)]
-    request_ids: RequestIds,
+    pub(crate) request_ids: RequestIds,
     /// An index of the cached call results by expiry time.
     #[cbor(skip)]
-    result_ends: ResultEnds,
+    pub(crate) result_ends: ResultEnds,
     #[cbor(n(8), default)]
-    circuits_opened: u64,
+    pub(crate) circuits_opened: u64,
     /// The restore in progress, or the last one that finished.
     #[n(16)]
-    restore: Option<Restore>,
+    pub(crate) restore: Option<Restore>,
     /// The memory that all counters use.
     #[cbor(skip)]
-    counter_bytes: CounterBytes,
+    pub(crate) counter_bytes: CounterBytes,
     /// The resources that each team has created.
     #[cbor(skip)]
-    created: TeamIndex<ResourceName>,
+    pub(crate) created: TeamIndex<ResourceName>,
     /// The names of all resources that were not created from a template, so that they can be listed without a
     /// full scan.
     #[cbor(skip)]
-    defined: CowMap<ResourceName, ()>,
+    pub(crate) defined: CowMap<ResourceName, ()>,
     /// The resource at which the last sweep for idle counters stopped.
     #[n(9)]
-    swept: Option<ResourceName>,
+    pub(crate) swept: Option<ResourceName>,
     /// The log version. It selects how commands behave where Tollgate versions differ, so that all nodes
     /// compute the same results. The first log version is omitted from snapshots, because its snapshots had
     /// no such field.
     #[cbor(n(10), default, skip_if = "LogVersion::is_first")]
-    log_version: LogVersion,
+    pub(crate) log_version: LogVersion,
     /// The access tokens. Omitted from the encoding until the first token is created.
     #[cbor(n(11), default, skip_if = "Tokens::are_unused")]
-    tokens: Tokens,
+    pub(crate) tokens: Tokens,
     /// The last permit that was granted before [`LogVersion::TEAMS`] introduced teams, if there was one.
     #[n(12)]
-    last_before_teams: Option<PermitId>,
+    pub(crate) last_before_teams: Option<PermitId>,
     /// The last token that was created before [`LogVersion::TEAMS`], if there was one.
     #[n(13)]
-    last_token_before_teams: Option<TokenId>,
+    pub(crate) last_token_before_teams: Option<TokenId>,
     /// Records which responses in the proxies' caches are stale.
     #[cbor(n(17), default, skip_if = "Invalidations::is_unused")]
-    invalidations: Invalidations,
+    pub(crate) invalidations: Invalidations,
     #[cbor(n(18), default, skip_if = "Templates::have_no_changes")]
-    templates: Templates,
+    pub(crate) templates: Templates,
     /// Coordinates the refreshes of OAuth tokens.
     #[cbor(n(19), default, skip_if = "RefreshClaims::is_empty")]
-    refresh_claims: RefreshClaims,
+    pub(crate) refresh_claims: RefreshClaims,
     /// The latest step back of the wall time, which decides the window of counters that it has not seen.
     #[n(20)]
-    last_wall_step: Option<WallStep>,
+    pub(crate) last_wall_step: Option<WallStep>,
     /// The events of the last applied entry, for logs and statistics.
     #[cbor(skip)]
-    last_entry: LastEntry,
+    pub(crate) last_entry: LastEntry,
 }
 
 /// The error for a snapshot that cannot be decoded.
@@ -289,7 +258,7 @@ impl Limiter {
     }
 
     /// Describes a resource for the API. For a template, this includes the number of its instances.
-    fn describe_resource(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
+    pub(crate) fn describe_resource(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
         StoredResource { instances: self.templates.instances_of(&state.effective.name), ..state.stored(now) }
     }
 
@@ -449,7 +418,7 @@ impl Limiter {
         Ok(CommandOutcome::RefreshClaimed(self.refresh_claims.claim(claim, max_for_team, self.now.cluster)))
     }
 
-    fn note_circuit_changes(&mut self, changes: impl IntoIterator<Item = CircuitChange>) {
+    pub(crate) fn note_circuit_changes(&mut self, changes: impl IntoIterator<Item = CircuitChange>) {
         for change in changes {
             self.circuits_opened += u64::from(change.circuit.state == CircuitState::Open);
             self.last_entry.circuit_changes.push(change);

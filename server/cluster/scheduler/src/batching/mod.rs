@@ -8,7 +8,7 @@ mod backdated_grants;
 mod batch;
 
 use tollgate_history::audit::Identity;
-use tollgate_limiter::{Command, Nanos, state::READ_AHEAD};
+use tollgate_limiter::{Command, Nanos, READ_AHEAD};
 use tollgate_queue::QueueTime;
 
 pub use self::batch::{Batch, COMMANDS_MAX, Committed};

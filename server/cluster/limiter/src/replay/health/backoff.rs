@@ -24,14 +24,14 @@ use std::ops::RangeInclusive;
 
 use minicbor::{Decode, Encode};
 
+use super::pacer::{Refusal, RefusalWait};
 use crate::{
-    model::{ClusterTime, Nanos, PaceCause, PermitId},
-    replay::health::pacer::{Refusal, RefusalWait},
-    state::health::{
-        condition::Condition,
+    health::{
+        conditions::condition::Condition,
         pace::Pace,
         rates::{Rates, share},
     },
+    model::{ClusterTime, Nanos, PaceCause, PermitId},
 };
 
 pub(crate) const PAUSE_MIN: Nanos = Nanos::from_secs(1);

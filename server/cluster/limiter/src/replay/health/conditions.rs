@@ -14,13 +14,12 @@ use super::{
     pacer::{Refusal, RefusalWait},
 };
 use crate::{
-    model::{ClusterTime, Label, LogVersion, Nanos, PaceCause, PermitId, Resource},
-    state::health::{
-        condition::Condition,
-        conditions::{Conditions, EndedCall},
+    health::{
+        conditions::{Conditions, EndedCall, condition::Condition},
         pace::Pace,
         rates::{Rates, share},
     },
+    model::{ClusterTime, Label, LogVersion, Nanos, PaceCause, PermitId, Resource},
 };
 
 /// A refusal that is reported without a permit id cannot be ordered among the grants. It counts only if this

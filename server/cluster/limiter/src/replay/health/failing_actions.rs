@@ -7,8 +7,10 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::model::{CallOutcome, Label};
-use crate::state::SmallMap;
+use crate::{
+    collections::SmallMap,
+    model::{CallOutcome, Label},
+};
 
 /// A circuit needs this many times as many failures in a row if they are all of one operation or endpoint,
 /// and the vendor has last served another. In an outage, a call to that other one fails long before.

@@ -12,8 +12,8 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
+    health::rates::per_second,
     model::{ClusterTime, Nanos},
-    state::health::rates::per_second,
 };
 
 /// The number of intervals, each with its own call counts, into which the measurement window is divided.

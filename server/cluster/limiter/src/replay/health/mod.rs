@@ -2,13 +2,13 @@
 //! [`LogVersion::CONTROLLER_RESTRICTS`](crate::LogVersion::CONTROLLER_RESTRICTS). Nodes need it only to apply
 //! older log entries, so its behaviour must not change.
 
-pub(crate) mod backoff;
+pub(super) mod backoff;
 mod conditions;
-pub(crate) mod failing_actions;
-pub(crate) mod load;
-pub(crate) mod load_shedding;
+pub(super) mod failing_actions;
+pub(super) mod feedback;
+pub(super) mod load;
+pub(super) mod load_shedding;
 mod pace;
-pub(crate) mod pacer;
-pub(crate) mod refused_calls;
+pub(super) mod pacer;
+pub(super) mod refused_calls;
 mod upgrade;
-pub(crate) mod usable_slots;

@@ -7,8 +7,8 @@
 //! Rates are in millionths of a cost unit per second. `from` is the initial rate.
 
 use crate::{
+    health::pace::{MICROS, Pace, Probing, Progress, Segment},
     model::{ClusterTime, Nanos, PaceCause},
-    state::health::pace::{MICROS, Pace, Probing, Progress, Segment},
 };
 
 /// How long a probing pace keeps unused allowance: enough to make up for a late timer, but not enough for a

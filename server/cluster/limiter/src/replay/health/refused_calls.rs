@@ -8,11 +8,18 @@
 
 use minicbor::{Decode, Encode};
 
-use super::backoff::PAUSE_MIN;
+use super::{
+    backoff::PAUSE_MIN,
+    pacer::{Refusal, RefusalWait},
+};
 use crate::{
+    collections::{CowMap, SmallMap, StaticDefault},
+    health::{
+        conditions::{Conditions, condition::Condition},
+        gate::Gate,
+        rates::Rates,
+    },
     model::{CallScope, CallShapes, ClusterTime, DenialReason, Label, LogVersion, Nanos, Pause, PermitId},
-    replay::health::pacer::{Refusal, RefusalWait},
-    state::{Conditions, CowMap, Gate, Rates, SmallMap, StaticDefault, health::condition::Condition},
 };
 
 /// The maximum number of refused scopes (groups of calls that are paused or slowed after a refusal) that a

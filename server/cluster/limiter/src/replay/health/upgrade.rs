@@ -1,8 +1,8 @@
 //! Ends the old inference when the log version rises, or when an older backup is restored.
 
 use crate::{
-    model::ClusterTime,
-    state::{LazyDefault, ResourceState, StatedWait},
+    collections::LazyDefault, health::restrictions::scope::StatedWait, model::ClusterTime,
+    resource::ResourceState,
 };
 
 impl ResourceState {

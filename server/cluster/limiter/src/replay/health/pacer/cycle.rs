@@ -18,12 +18,12 @@ use super::{
     sample::Sample,
 };
 use crate::{
-    model::{CallId, ClusterTime, FeedbackRules, Nanos, PermitId},
-    replay::health::load::Burst,
-    state::health::{
+    health::{
         pace::{Pace, Probing},
         rates::{Rates, WINDOW_MAX, per_second, share, time_for},
+        replay::load::Burst,
     },
+    model::{CallId, ClusterTime, FeedbackRules, Nanos, PermitId},
 };
 
 const PAUSE_MAX: Nanos = Nanos::from_secs(20);

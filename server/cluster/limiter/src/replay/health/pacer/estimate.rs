@@ -25,7 +25,7 @@
 use minicbor::{Decode, Encode};
 
 use super::sample::{Sample, THIN};
-use crate::{model::ClusterTime, state::health::rates::share};
+use crate::{health::rates::share, model::ClusterTime};
 
 /// The level, in percent of the accepted rate. The margin allows for jitter.
 const LEVEL_PERCENT: u32 = 95;

@@ -15,7 +15,7 @@
 //! `Rates` has the *full rate* that the limits allow
 //! (`by_limits`), and the `window` over which the accepted rate is measured.
 
-mod cycle;
+pub(crate) mod cycle;
 mod estimate;
 mod sample;
 
@@ -25,11 +25,11 @@ use self::{
     sample::THIN,
 };
 use crate::{
-    model::{CallId, ClusterTime, LogVersion, Nanos, PermitId},
-    state::health::{
-        condition::Condition,
+    health::{
+        conditions::condition::Condition,
         rates::{Rates, per_second, share},
     },
+    model::{CallId, ClusterTime, LogVersion, Nanos, PermitId},
 };
 
 /// The first pause, unless the vendor has refused only a few of the calls.

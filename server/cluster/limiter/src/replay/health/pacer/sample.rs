@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use minicbor::{Decode, Encode};
 
-use crate::{model::ClusterTime, state::health::rates::per_second};
+use crate::{health::rates::per_second, model::ClusterTime};
 
 /// Fewer refusals than this can be chance.
 pub(super) const THIN: u64 = 3;

@@ -1,0 +1,255 @@
+//! Creating, changing and deleting resources.
+//!
+//! An override takes over the instance's counters, and becomes an instance again when it is deleted, so that
+//! neither step resets the counted use.
+//!
+//! Updates and deletions name the generation to detect concurrent changes.
+//! A team may create only its share of the resources.
+
+use super::templates::instance::TemplateEvent;
+use crate::{
+    Limiter,
+    collections::Shared,
+    limits::{COUNTER_MEMORY_FULL, CounterMemory},
+    model::{
+        CommandError, CommandOutcome, CommandResult, DeleteResource, Resource, ResourceName, TokenId,
+        TokenQuota, UpdateResource, Violation,
+    },
+    resource::{MAX_RESOURCES, ResourceState},
+    results::forget_results,
+};
+
+impl Limiter {
+    /// Creates a resource, a template or an override. It counts against the resource quota of `team`.
+    pub(crate) fn create_resource(&mut self, resource: &Resource, team: Option<TokenId>) -> CommandResult {
+        let name = &resource.name;
+        let existing = self.resources.get(name);
+        self.check_may_create(existing, team)?;
+        fail_on_violation(resource.validate())?;
+
+        let memory_before = existing.map_or(CounterMemory::default(), ResourceState::counter_memory);
+        let generation = self.definitions_stored + 1;
+        // If a template matches the name, start from its instance, whether or not that is stored yet.
+        let mut state = match existing.cloned().or_else(|| self.new_instance(name)) {
+            Some(mut state) => {
+                state.leave_template();
+                state.take_over(resource.clone(), generation, &self.permits, self.log_version, self.now);
+                state
+            }
+            None => ResourceState::new(resource.clone(), generation, self.now),
+        };
+        if self.counter_bytes.would_exceed_max(memory_before, state.counter_memory()) {
+            return Err(COUNTER_MEMORY_FULL);
+        }
+        self.definitions_stored = generation;
+        state.created_by = team;
+        // Ignore the quotas that the vendor reports for earlier permits, so that old responses cannot undo
+        // this definition.
+        state.ignore_reports_until = self.permits_granted;
+        self.store_definition(state);
+        // Cancel any restore in progress, because a restore needs a cluster without resources.
+        self.abandon_restore();
+        self.stored_outcome(name)
+    }
+
+    pub(crate) fn update_resource(&mut self, update: &UpdateResource) -> CommandResult {
+        let name = &update.resource.name;
+        let state = self.state_or_template(name).ok_or(CommandError::ResourceNotFound)?;
+        // Reject a stale update, and any update of an instance, which has no definition of its own. To change
+        // an instance, the node proposes the creation of an override instead.
+        let is_instance = self.template_of(name).is_some();
+        if update.generation != state.generation || is_instance {
+            return Err(CommandError::StaleGeneration { current: state.generation });
+        }
+        // Do nothing if the definition is unchanged. `written_definition()` is the user's version, without
+        // limits lowered by vendor reports.
+        if *state.written_definition() == update.resource {
+            return self.stored_outcome(name);
+        }
+        fail_on_violation(update.resource.validate())?;
+        fail_on_violation(state.written_definition().check_change(&update.resource))?;
+        let mut changed = state.clone();
+        let resource = update.resource.clone();
+        let generation = self.definitions_stored + 1;
+        if name.is_template() {
+            // Change a template in the same way as its instances will change, so that an unused instance
+            // still equals a new one.
+            changed.take_over(resource, generation, &self.permits, self.log_version, self.now);
+        } else {
+            changed.update(resource, generation, &self.permits, self.log_version, self.now);
+        }
+        self.check_memory_for_update(name, state, &changed)?;
+        self.definitions_stored = generation;
+        changed.ignore_reports_until = self.permits_granted;
+        self.store_definition(changed);
+        self.stored_outcome(name)
+    }
+
+    /// Deletes a resource. A generation of 0 matches any version. Deleting the state of an instance that is
+    /// in use requires `force`.
+    pub(crate) fn delete_resource(&mut self, delete: &DeleteResource) -> CommandResult {
+        let name = &delete.name;
+        let state = self.resources.get(name).ok_or(CommandError::ResourceNotFound)?;
+        if delete.generation != 0 && delete.generation != state.generation {
+            return Err(CommandError::StaleGeneration { current: state.generation });
+        }
+
+        let is_explicitly_defined = state.instance.is_none();
+        // The template that takes over: it turns an override into an instance, or adopts the instances of a
+        // deleted template.
+        let successor = if is_explicitly_defined { self.template_for(name) } else { None };
+        if successor.is_none()
+            && !delete.force
+            && let Some(instance) = self.instance_in_use(name)
+        {
+            return Err(CommandError::InstanceInUse(instance.clone()));
+        }
+
+        if name.is_template() {
+            let event = TemplateEvent::Deleted(successor.cloned().map(Shared::new));
+            self.remove_resource(name);
+            self.queue_template_change(name, event);
+            return Ok(CommandOutcome::Deleted);
+        }
+        match successor {
+            Some(template) => {
+                let mut instance = state.clone();
+                instance.join(template, self.definitions_stored, &self.permits, self.log_version, self.now);
+                self.store_resource(instance);
+            }
+            None => self.remove_resource(name),
+        }
+        Ok(CommandOutcome::Deleted)
+    }
+
+    /// Checks that `team` may create a definition under a name whose stored state, if any, is `existing`.
+    fn check_may_create(
+        &self,
+        existing: Option<&ResourceState>,
+        team: Option<TokenId>,
+    ) -> Result<(), CommandError> {
+        let Some(existing) = existing else { return self.check_room_for_resource(team) };
+        let is_explicitly_defined = existing.instance.is_none();
+        if is_explicitly_defined {
+            return Err(CommandError::ResourceExists);
+        }
+        // An override replaces its instance, so the total does not grow. Only a new owner needs room in its
+        // quota.
+        if existing.created_by != team {
+            self.check_resource_quota(team)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the counters still fit in memory after an update. For a template, the estimate includes
+    /// all its instances, because they all get the new definition.
+    fn check_memory_for_update(
+        &self,
+        name: &ResourceName,
+        old: &ResourceState,
+        new: &ResourceState,
+    ) -> Result<(), CommandError> {
+        let copies = 1 + self.templates.instances_of(name);
+        let before = CounterMemory { bytes: old.counter_memory().bytes * copies, team: None };
+        let after = CounterMemory { bytes: new.counter_memory().bytes * copies, team: None };
+        if self.counter_bytes.would_exceed_max(before, after) {
+            return Err(COUNTER_MEMORY_FULL);
+        }
+        Ok(())
+    }
+
+    /// Checks that the cluster and the team's share have room for another resource.
+    pub(crate) fn check_room_for_resource(&self, team: Option<TokenId>) -> Result<(), CommandError> {
+        if self.resources.len() >= MAX_RESOURCES {
+            return Err(CommandError::TooManyResources { max: MAX_RESOURCES as u64 });
+        }
+        self.check_resource_quota(team)
+    }
+
+    fn check_resource_quota(&self, team: Option<TokenId>) -> Result<(), CommandError> {
+        let share = self.share(team, MAX_RESOURCES as u64);
+        if team.is_some_and(|team| self.created.weight(team) >= share) {
+            Err(CommandError::TokenQuotaExceeded { of: TokenQuota::Resources, max: share })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The outcome of a command that has changed the resource `name`.
+    pub(crate) fn stored_outcome(&self, name: &ResourceName) -> CommandResult {
+        self.resource(self.now, name).map(CommandOutcome::Stored).ok_or(CommandError::ResourceNotFound)
+    }
+
+    /// Stores a resource with a new definition. If it is a template, its instances follow.
+    fn store_definition(&mut self, state: ResourceState) {
+        let name = state.effective.name.clone();
+        if name.is_template() {
+            self.queue_template_change(&name, TemplateEvent::Defined(Shared::new(state.clone())));
+        }
+        self.store_resource(state);
+    }
+
+    /// Adds a resource, or replaces the one of that name, and updates the indexes.
+    pub(crate) fn store_resource(&mut self, state: ResourceState) {
+        let state = Shared::new(state);
+        if let Some(old) = self.resources.insert(state.clone()) {
+            self.remove_from_indexes(&old);
+        }
+        self.add_to_indexes(&state);
+    }
+
+    /// Removes a resource with its permits and cached results. Takes time proportional to the number of its
+    /// permits.
+    pub(crate) fn remove_resource(&mut self, name: &ResourceName) {
+        let Some(state) = self.resources.remove(name) else { return };
+        self.remove_from_indexes(&state);
+        forget_results(&mut self.result_ends, name, &state);
+        self.invalidations.unwatch(name);
+        // A permit is either leased or settleable.
+        let leased = state.leased.iter().map(|(id, ())| *id);
+        for id in leased.chain(state.settleable.iter().map(|(id, _)| *id)) {
+            let permit = self.permits.remove(id);
+            if permit.is_some_and(|permit| permit.request_id.is_some()) {
+                // A retry of the request must not get this permit as a usable grant.
+                self.request_ids.end(id);
+            }
+        }
+    }
+
+    /// Builds the indexes for resources that were decoded or restored.
+    pub(crate) fn index_resources(&mut self) {
+        // Iterate over a copy, because `add_to_indexes` borrows all of `self`.
+        for state in self.resources.clone().iter() {
+            self.add_to_indexes(state);
+        }
+    }
+
+    fn add_to_indexes(&mut self, state: &ResourceState) {
+        self.counter_bytes.change(CounterMemory::default(), state.counter_memory());
+        // Count one resource against its creator's quota.
+        self.created.add(state.created_by, state.effective.name.clone(), 1);
+        self.templates.add(state);
+        let is_explicitly_defined = state.instance.is_none();
+        if is_explicitly_defined {
+            self.defined.insert(state.effective.name.clone(), ());
+        }
+    }
+
+    fn remove_from_indexes(&mut self, state: &ResourceState) {
+        self.counter_bytes.change(state.counter_memory(), CounterMemory::default());
+        self.created.remove(state.created_by, &state.effective.name);
+        self.templates.remove(state);
+        self.defined.remove(&state.effective.name);
+    }
+}
+
+/// Turns the first violation into an error. The API layer reports all violations itself, but the limiter does
+/// not trust commands in the log.
+fn fail_on_violation(checked: Result<(), Vec<Violation>>) -> Result<(), CommandError> {
+    if let Err(violations) = checked
+        && let Some(first) = violations.into_iter().next()
+    {
+        return Err(CommandError::Invalid(first));
+    }
+    Ok(())
+}

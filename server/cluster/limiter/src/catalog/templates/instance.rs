@@ -1,0 +1,226 @@
+//! An instance of a template: how it begins, and how it follows the changes of its template.
+//!
+//! A template has counters and pauses like any resource, and a new instance is a copy of them. So whatever a
+//! restore debits from the template, and any pause of the template, also covers instances that are created
+//! later.
+//!
+//! A template can have
+//! many instances, so its changes are queued, and each instance follows them later.
+
+use minicbor::{Decode, Encode};
+
+use crate::{
+    collections::{LazyDefault, Shared},
+    health::Availability,
+    model::{
+        CircuitChange, ClusterTime, InstanceRules, KeyState, Label, LogVersion, Nanos, Pause, PermitId,
+        Resource, ResourceName, Stamp,
+    },
+    permits::Permits,
+    resource::ResourceState,
+};
+
+/// The longest time by which an instance's known use postpones its check for removal. A refund can end the
+/// use early.
+const KNOWN_USE_MAX: Nanos = Nanos::from_secs(3600);
+
+/// The state that only an instance has: its template, and the times that decide its removal.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Instance {
+    #[n(0)]
+    pub template: ResourceName,
+    /// The instance has followed all changes of templates up to this [`TemplateChange::number`].
+    #[n(1)]
+    pub followed: u64,
+    /// When the instance was created, or last granted a permit.
+    #[n(2)]
+    pub used_at: ClusterTime,
+    /// When to check next whether the instance can be removed.
+    #[n(3)]
+    pub check_at: ClusterTime,
+}
+
+impl Instance {
+    /// A record for a resource that becomes an instance of `template` now.
+    pub(crate) fn of(template: &Resource, followed: u64, now: ClusterTime) -> Instance {
+        let check_at = next_check(now, template.instances.unwrap_or_default().idle_timeout);
+        Instance { template: template.name.clone(), followed, used_at: now, check_at }
+    }
+
+    /// Schedules the next check for removal. `in_use_for` is a time for which the instance is known to stay
+    /// in use.
+    pub(crate) fn postpone_check(&mut self, rules: InstanceRules, in_use_for: Nanos, now: ClusterTime) {
+        let in_use_for = in_use_for.min(KNOWN_USE_MAX);
+        let idle_in = (self.used_at + rules.idle_timeout).since(now);
+        let mut wait = in_use_for.max(idle_in);
+        if wait.is_zero() {
+            // Something with an unknown end keeps the instance, such as a pause.
+            wait = rules.idle_timeout;
+        }
+        self.check_at = next_check(now, wait);
+    }
+}
+
+/// Rounds `now + wait` up to a whole second, so that one log entry checks many instances.
+fn next_check(now: ClusterTime, wait: Nanos) -> ClusterTime {
+    ClusterTime((now + wait).0.next_multiple_of(Nanos::from_secs(1).0))
+}
+
+/// A change of a template that not all instances have followed yet.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct TemplateChange {
+    /// Increases with each change.
+    #[n(0)]
+    pub number: u64,
+    #[n(1)]
+    pub template: ResourceName,
+    #[n(2)]
+    pub at: Stamp,
+    #[n(3)]
+    pub event: TemplateEvent,
+}
+
+/// What has happened to a template.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum TemplateEvent {
+    /// The template was created or updated, and now has this state.
+    #[n(0)]
+    Defined(#[n(0)] Shared<ResourceState>),
+    /// The template was deleted. Its instances move to this template with a shorter prefix, or else are
+    /// deleted.
+    #[n(1)]
+    Deleted(#[n(0)] Option<Shared<ResourceState>>),
+    /// An operator took this action for the API key, or for the whole template if the key is empty.
+    #[n(2)]
+    OperatorAction(#[n(0)] Label, #[n(1)] OperatorAction),
+}
+
+/// An operator's action on a template, which applies to all its instances.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum OperatorAction {
+    #[n(0)]
+    Pause(#[n(0)] Pause),
+    #[n(1)]
+    Resume,
+    #[n(2)]
+    SetKeyState(#[n(0)] KeyState),
+}
+
+impl ResourceState {
+    /// The name of the template, if the resource is an instance.
+    pub(crate) fn template(&self) -> Option<&ResourceName> {
+        self.instance.as_ref().map(|instance| &instance.template)
+    }
+
+    /// The definition by which this template grants permits (`effective`), renamed for the instance `name`.
+    fn definition_of(&self, name: &ResourceName) -> Resource {
+        Resource { name: name.clone(), instances: None, ..Resource::clone(&self.effective) }
+    }
+
+    /// A new instance of this template. `followed` is the number of the latest change of any template.
+    pub(crate) fn instantiate(&self, name: &ResourceName, followed: u64, now: ClusterTime) -> ResourceState {
+        ResourceState {
+            effective: Shared::new(self.definition_of(name)),
+            availability: LazyDefault::new(self.availability.of_instance()),
+            instance: Some(Instance::of(&self.effective, followed, now)),
+            ..self.without_permits()
+        }
+    }
+
+    /// Turns this instance into a standalone resource. Resuming the template will no longer affect it, so an
+    /// inherited pause is kept only if it has an end time.
+    pub(crate) fn leave_template(&mut self) {
+        self.instance = None;
+        if let Some(availability) = self.availability.get_mut() {
+            availability.drop_endless_template_pause();
+        }
+    }
+
+    /// Makes this resource an instance of `template`, and keeps its use, its permits and its pauses.
+    pub(crate) fn join(
+        &mut self,
+        template: &ResourceState,
+        followed: u64,
+        permits: &Permits,
+        version: LogVersion,
+        now: Stamp,
+    ) {
+        let definition = template.definition_of(&self.effective.name);
+        // Replace the definition without refilling any limit.
+        self.take_over(definition, template.generation, permits, version, now);
+        let is_new_to_template = self.template() != Some(&template.effective.name);
+        if is_new_to_template {
+            let mut availability = Availability::clone(&self.availability);
+            availability.inherit(&template.availability);
+            self.availability = LazyDefault::new(availability);
+        }
+        self.instance = Some(Instance::of(&template.effective, followed, now.cluster));
+    }
+
+    /// Applies a template's change to this instance, if the change concerns it. Returns the circuits that
+    /// close, or `None` if the instance has lost its template and must be deleted.
+    ///
+    /// `last_granted` is the newest permit so far. After a resume, the vendor's responses to permits up to
+    /// that id are ignored.
+    pub(crate) fn apply_template_change(
+        &mut self,
+        change: &TemplateChange,
+        permits: &Permits,
+        last_granted: PermitId,
+        version: LogVersion,
+    ) -> Option<Vec<CircuitChange>> {
+        // The change counts from its own time. Otherwise a bucket would refill at its old rate until the
+        // change reaches it.
+        let now = change.at;
+        let own_template = self.template()?;
+        let is_own_template = *own_template == change.template;
+        // A new template with a longer prefix takes the instance over, as `hubspot/eu/*` does from
+        // `hubspot/*`.
+        let is_more_specific = own_template.is_template_for(&change.template);
+        let mut closed_circuits = Vec::new();
+        match &change.event {
+            TemplateEvent::Defined(template) if is_own_template || is_more_specific => {
+                self.join(template, change.number, permits, version, now);
+            }
+            TemplateEvent::Deleted(successor) if is_own_template => {
+                // Without a successor, the instance must be deleted.
+                let successor = successor.as_ref()?;
+                self.join(successor, change.number, permits, version, now);
+            }
+            TemplateEvent::OperatorAction(key, action) if is_own_template => {
+                closed_circuits = self.follow_operator_action(key, action, last_granted, version, now);
+            }
+            // The change concerns another template. It is only marked as followed, below.
+            _ => {}
+        }
+        self.instance.as_mut()?.followed = change.number;
+        Some(closed_circuits)
+    }
+
+    /// Repeats an operator's action on the template for this instance. Returns the circuits that close.
+    fn follow_operator_action(
+        &mut self,
+        key: &Label,
+        action: &OperatorAction,
+        last_granted: PermitId,
+        version: LogVersion,
+        now: Stamp,
+    ) -> Vec<CircuitChange> {
+        match action {
+            OperatorAction::Pause(pause) if key.is_empty() => {
+                self.availability.pause_with_template(pause, now.cluster)
+            }
+            OperatorAction::Pause(pause) => self.availability.pause(key, pause, now.cluster),
+            OperatorAction::SetKeyState(state) => self.availability.set_state(key, *state),
+            OperatorAction::Resume => {
+                // Preserve a pause that an operator set on this instance itself, which `resume` would clear.
+                let own_pause = self.availability.take_own_pause();
+                let all_keys = key.is_empty();
+                let closed_circuits = self.resume(key, all_keys, last_granted, version, now);
+                self.availability.restore_own_pause(own_pause);
+                return closed_circuits;
+            }
+        }
+        Vec::new()
+    }
+}

@@ -1,0 +1,386 @@
+//! Creates the instances of templates, keeps them up to date, and removes idle instances.
+//!
+//! An instance
+//! *follows* a change of its template by applying that change to its own state.
+//!
+//! **Invariant:** a name that a template matches behaves in the same way whether or not its instance exists.
+//! A command that needs the instance creates it, in the same log entry. A query answers from a new instance
+//! that it does not store. An instance is removed only if it equals a new one.
+//!
+//! **Invariant:** a command sees every earlier change of its instance's template. Each log entry passes a
+//! change on to a bounded number of instances, and an instance that a command touches follows at once. The
+//! change takes effect as of its own time, however late it reaches the instance.
+//!
+//! A separate command to create an instance would cost a second log entry, and the instance could be removed
+//! before the request follows. The price is that an instance's first requests are decided by arrival and not
+//! by priority, and are logged even if they are denied.
+
+use std::borrow::Cow;
+
+use super::instance::{TemplateChange, TemplateEvent};
+use crate::{
+    Limiter,
+    limits::{COUNTER_MEMORY_FULL, CounterMemory},
+    model::{
+        Acquire, ClusterTime, Command, CommandError, PermitId, Release, Renew, ResourceName, Stamp, TokenId,
+        Violation,
+    },
+    resource::ResourceState,
+    small_steps,
+};
+
+/// The maximum number of resources that one log entry visits to pass on changes of templates, and the maximum
+/// number that it checks for removal. It is small in tests, so that their few instances also need several
+/// entries.
+const VISITED_PER_ENTRY: usize = if cfg!(test) { 2 } else { 128 };
+
+impl Limiter {
+    /// The template of the instance `name`, whether or not that instance exists yet. `None` for an explicitly
+    /// defined resource, including an override and a template.
+    pub fn template_of(&self, name: &ResourceName) -> Option<&ResourceName> {
+        // Skip the lookups if the cluster has neither a template nor an instance.
+        if self.templates.are_unused() {
+            return None;
+        }
+        match self.resources.get(name) {
+            Some(state) => state.template(),
+            None => self.state_or_template(name).map(|template| &template.effective.name),
+        }
+    }
+
+    /// The index of the first resource of a request whose instance does not exist yet. Such a request must go
+    /// through the log before it can wait in the queue.
+    pub fn missing_instance(&self, acquire: &Acquire) -> Option<u32> {
+        if self.templates.are_unused() {
+            return None;
+        }
+        for (index, name) in (0..).zip(acquire.resources()) {
+            if self.resources.get(name).is_none() && self.template_for(name).is_some() {
+                return Some(index);
+            }
+        }
+        None
+    }
+
+    /// The instances that the last log entry removed, or made follow a change of their template.
+    pub fn changed_instances(&self) -> &[ResourceName] {
+        &self.last_entry.changed_instances
+    }
+
+    /// Whether a change of a template has still to reach some of its instances.
+    pub fn has_pending_template_changes(&self) -> bool {
+        !self.templates.have_no_changes()
+    }
+
+    /// The template with the longest prefix that matches `name`.
+    pub(crate) fn template_for(&self, name: &ResourceName) -> Option<&ResourceState> {
+        if self.templates.are_unused() {
+            return None;
+        }
+        name.possible_templates().find_map(|template| self.resources.get(&template))
+    }
+
+    /// The resource `name`, or else the template that would create it.
+    pub(crate) fn state_or_template(&self, name: &ResourceName) -> Option<&ResourceState> {
+        match self.resources.get(name) {
+            Some(state) => Some(state),
+            None if name.is_template() => None,
+            None => self.template_for(name),
+        }
+    }
+
+    /// The state that a command would find for `name`: with pending template changes applied, or as a new
+    /// instance. Stores nothing.
+    pub(crate) fn up_to_date_state(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
+        match self.with_pending_changes(name) {
+            Some(state) => Some(state),
+            None if name.is_template() => None,
+            None => self.new_instance(name).map(Cow::Owned),
+        }
+    }
+
+    /// The stored resource `name` after the pending changes of templates. `None` if it is missing, or if a
+    /// change deletes it.
+    fn with_pending_changes(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
+        let mut state = Cow::Borrowed(self.resources.get(name)?);
+        for change in self.templates.pending_for(&state) {
+            // `apply_template_change` returns `None` if the change deletes the instance.
+            state.to_mut().apply_template_change(
+                change,
+                &self.permits,
+                PermitId(self.permits_granted),
+                self.log_version,
+            )?;
+        }
+        Some(state)
+    }
+
+    /// The state with which `name` would begin as an instance. `None` if no template matches it.
+    pub(crate) fn new_instance(&self, name: &ResourceName) -> Option<ResourceState> {
+        Some(self.template_for(name)?.instantiate(name, self.definitions_stored, self.now.cluster))
+    }
+
+    /// Finds an instance whose deletion would lose state, such as counted use. Checks `name` itself or, if
+    /// `name` is a template, all its instances.
+    pub(crate) fn instance_in_use<'a>(&'a self, name: &'a ResourceName) -> Option<&'a ResourceName> {
+        let template = if name.is_template() { self.resources.get(name) } else { self.template_for(name) }?;
+        // The names that a template matches sort directly after its own name.
+        let names_under_template =
+            self.resources.names_after(Some(name)).take_while(|other| name.is_template_for(other));
+        for candidate in std::iter::once(name).chain(names_under_template) {
+            if let Some(state) = self.up_to_date_state(candidate)
+                && state.template() == Some(&template.effective.name)
+                && !state.equals_new_instance(template, self.now)
+            {
+                return Some(candidate);
+            }
+        }
+        None
+    }
+
+    /// Brings the instances that `command` names up to date, and creates those that it needs.
+    pub(crate) fn prepare_instances(&mut self, command: &Command) -> Result<(), CommandError> {
+        if self.templates.are_unused() {
+            return Ok(());
+        }
+        match command {
+            Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } => {
+                self.ensure_requested_instances(acquire)
+            }
+            Command::Report(report) => self.ensure_instance(&report.resource, report.team),
+            Command::WatchCache(watch) => self.ensure_instance(&watch.resource, watch.team),
+            // These commands name a permit, whose instance needs at most an update.
+            Command::Renew(Renew { permit, .. })
+            | Command::Release(Release { permit, .. })
+            | Command::MarkSilent { permit, .. }
+            | Command::MarkAlive(permit)
+            | Command::GiveBack(permit) => {
+                self.update_instance_of_permit(*permit);
+                Ok(())
+            }
+            // A change of a definition must see the current instance, but does not need a new instance.
+            Command::CreateResource(..)
+            | Command::UpdateResource(_)
+            | Command::DeleteResource(_)
+            | Command::ResetResource(_) => {
+                if let Some(name) = command.administered_resource() {
+                    self.apply_pending_template_changes(name);
+                }
+                Ok(())
+            }
+            // An operator's other commands, such as a pause, need an instance in which to store their effect.
+            _ => self.ensure_administered_instance(command),
+        }
+    }
+
+    /// Creates or updates the instance that an operator's command names, if any. It counts against no team's
+    /// quota.
+    fn ensure_administered_instance(&mut self, command: &Command) -> Result<(), CommandError> {
+        let Some(name) = command.administered_resource() else { return Ok(()) };
+        if name.is_template() {
+            return Ok(());
+        }
+        let team = None;
+        self.ensure_instance(name, team)
+    }
+
+    /// Creates or updates the instances of a request's main resource and of its alternatives.
+    fn ensure_requested_instances(&mut self, acquire: &Acquire) -> Result<(), CommandError> {
+        for name in acquire.resources() {
+            if let Err(error) = self.ensure_instance(name, acquire.team) {
+                // A retry gets its permit again, even if there is no room for its instance any more.
+                return if self.is_repeated(self.now, acquire) { Ok(()) } else { Err(error) };
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies pending template changes to the resource that has granted the permit.
+    fn update_instance_of_permit(&mut self, id: PermitId) {
+        if self.has_pending_template_changes()
+            && let Some(permit) = self.permits.get(id)
+        {
+            let name = permit.resource.clone();
+            self.apply_pending_template_changes(&name);
+        }
+    }
+
+    /// Whether the stored state can decide a request: all its instances exist and are up to date.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no room for a missing instance.
+    pub(crate) fn has_current_instances(&self, acquire: &Acquire, now: Stamp) -> Result<bool, CommandError> {
+        if self.templates.are_unused() || self.is_repeated(now, acquire) {
+            return Ok(true);
+        }
+        for name in acquire.resources() {
+            match self.resources.get(name) {
+                Some(state) if self.templates.pending_for(state).next().is_some() => return Ok(false),
+                // This resource is up to date.
+                Some(_) => {}
+                None => {
+                    if let Some(template) = self.template_for(name) {
+                        self.check_room_for_instance(template, acquire.team)?;
+                        return Ok(false);
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Records a change of a template for its instances to follow.
+    pub(crate) fn queue_template_change(&mut self, template: &ResourceName, event: TemplateEvent) {
+        // Despite its name, `definitions_stored` numbers all changes of templates as well as definitions. For
+        // a new definition, the caller has already incremented it.
+        if !matches!(event, TemplateEvent::Defined(_)) {
+            self.definitions_stored += 1;
+        }
+        let number = self.definitions_stored;
+        self.templates.push(TemplateChange { number, template: template.clone(), at: self.now, event });
+    }
+
+    /// When a log entry is needed to pass on a change of a template, or to check an instance for removal.
+    pub(crate) fn instances_due(&self) -> Option<ClusterTime> {
+        if self.templates.have_no_changes() {
+            self.templates.next_check().map(|(at, _)| *at)
+        } else {
+            Some(self.now.cluster)
+        }
+    }
+
+    /// Passes the pending changes of templates on to the next few instances.
+    pub(crate) fn propagate_template_changes(&mut self) {
+        for _ in 0..small_steps::visited_per_entry(VISITED_PER_ENTRY) {
+            let Some((template, last_visited)) = self.templates.progress() else { return };
+            let next = self.resources.names_after(Some(last_visited)).next();
+            let next = next.filter(|name| template.is_template_for(name)).cloned();
+            match next {
+                Some(name) => {
+                    self.apply_pending_template_changes(&name);
+                    self.templates.advance_to(name);
+                }
+                None => self.templates.finish_oldest_change(),
+            }
+        }
+    }
+
+    /// Checks the next few instances whose time has come, and removes the idle ones.
+    pub(crate) fn remove_idle_instances(&mut self) {
+        let now = self.now;
+        for _ in 0..small_steps::visited_per_entry(VISITED_PER_ENTRY) {
+            let name = match self.templates.next_check() {
+                Some((check_at, name)) if *check_at <= now.cluster => name.clone(),
+                _ => return,
+            };
+            self.apply_pending_template_changes(&name);
+            self.remove_instance_if_idle(name, now);
+        }
+    }
+
+    /// Removes the instance `name` if it is idle, and otherwise schedules its next check.
+    fn remove_instance_if_idle(&mut self, name: ResourceName, now: Stamp) {
+        // The instance is already gone if it has just followed the deletion of its template.
+        let Some(state) = self.resources.get(&name) else { return };
+        let Some(template) = self.template_for(&name) else { return };
+        let Some(mut instance) = state.instance.clone() else { return };
+        // A template that sets no rules for its instances has the default rules.
+        let rules = template.effective.instances.unwrap_or_default();
+        let is_idle = now.cluster.since(instance.used_at) >= rules.idle_timeout;
+        // Keep an instance while a proxy watches it for invalidations of cached responses.
+        if is_idle
+            && state.equals_new_instance(template, now)
+            && !self.invalidations.is_watched(&name, now.cluster)
+        {
+            self.remove_resource(&name);
+            self.last_entry.changed_instances.push(name);
+        } else {
+            instance.postpone_check(rules, state.in_use_for(now), now.cluster);
+            let mut state = state.clone();
+            state.instance = Some(instance);
+            self.store_resource(state);
+        }
+    }
+
+    /// Makes the instance `name` follow all pending changes of templates.
+    fn apply_pending_template_changes(&mut self, name: &ResourceName) {
+        if self.templates.have_no_changes() {
+            return;
+        }
+        let Some(stored) = self.resources.get(name) else { return };
+        if self.templates.pending_for(stored).next().is_none() {
+            return;
+        }
+
+        // Apply the changes to a copy. Each returns the circuit breakers that it closes, or `None` if it
+        // deletes the instance.
+        let mut state = stored.clone();
+        let newest_permit = PermitId(self.permits_granted);
+        let pending = self.templates.pending_for(&state);
+        let closed_circuits: Option<Vec<_>> = pending
+            .map(|change| state.apply_template_change(change, &self.permits, newest_permit, self.log_version))
+            .collect();
+        match closed_circuits {
+            Some(closed_circuits) => {
+                self.store_resource(state);
+                self.note_circuit_changes(closed_circuits.into_iter().flatten());
+            }
+            None => self.remove_resource(name),
+        }
+        self.last_entry.changed_instances.push(name.clone());
+    }
+
+    /// Creates the instance `name` if it is missing and a template matches it. It counts against the quota of
+    /// `team`.
+    fn ensure_instance(&mut self, name: &ResourceName, team: Option<TokenId>) -> Result<(), CommandError> {
+        if name.is_template() {
+            return Err(CommandError::Invalid(Violation::new(
+                "resource",
+                "names a template, not an instance",
+            )));
+        }
+        self.apply_pending_template_changes(name);
+        if self.resources.get(name).is_none()
+            && let Some(template) = self.template_for(name)
+        {
+            self.check_room_for_instance(template, team)?;
+            let mut instance = template.instantiate(name, self.definitions_stored, self.now.cluster);
+            instance.created_by = team;
+            self.store_resource(instance);
+        }
+        Ok(())
+    }
+
+    /// Checks the bounds on the template's instances, on the resources of the cluster and the team, and on
+    /// counter memory.
+    fn check_room_for_instance(
+        &self,
+        template: &ResourceState,
+        team: Option<TokenId>,
+    ) -> Result<(), CommandError> {
+        if let Some(max) = self.reached_max_instances(template) {
+            return Err(CommandError::TooManyInstances { template: template.effective.name.clone(), max });
+        }
+        self.check_room_for_resource(team)?;
+        if self.counter_bytes.would_exceed_max(CounterMemory::default(), template.counter_memory()) {
+            Err(COUNTER_MEMORY_FULL)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The `max_instances` of the template of `name`, if `name` does not exist and that template is full.
+    pub(crate) fn max_instances_in_way_of(&self, name: &ResourceName) -> Option<u32> {
+        if self.resources.get(name).is_some() {
+            return None;
+        }
+        self.reached_max_instances(self.template_for(name)?)
+    }
+
+    /// The template's `max_instances`, if it has that many instances.
+    fn reached_max_instances(&self, template: &ResourceState) -> Option<u32> {
+        let max = template.effective.instances.unwrap_or_default().max;
+        (self.templates.instances_of(&template.effective.name) >= u64::from(max)).then_some(max)
+    }
+}

@@ -1,0 +1,3 @@
+//! Property tests of pauses and key states. [`crate::tests`] has their generators and helpers.
+
+mod pauses;

@@ -1,0 +1,136 @@
+//! Takes the amounts and the concurrency slots of a grant from a resource's counters. A [`NewPermit`] lists
+//! them, so that the permit's release can correct the amounts and free the slots.
+
+use super::{
+    budgets::{BudgetContext, debit::LimitCounter},
+    limit::{Counters, LimitState, counter_params_of},
+    request::Demand,
+};
+use crate::{
+    counter::{CounterParams, Debit, RateCounter, Slots, WallStep},
+    model::{Concurrency, Label, LogVersion, Nanos, Resource, Stamp},
+    permits::{Debited, NewPermit, PermitSlot, end_of_hold},
+    resource::ResourceState,
+};
+
+/// Debits the request from each limit that has room for it, and adds the debits and the slots to
+/// `new_permit`.
+///
+/// In a granted request, only a shadow limit can lack room.
+pub(crate) fn debit_limits(
+    state: &mut ResourceState,
+    consumer: &Label,
+    demands: &[Demand],
+    new_permit: &mut NewPermit,
+    log_version: LogVersion,
+    last_step: Option<WallStep>,
+    now: Stamp,
+) {
+    let permit = new_permit.id;
+    let ResourceState { effective: definition, limits, late_consumers, .. } = state;
+    let budget_context = BudgetContext::of(definition, consumer);
+    for demand in demands.iter().filter(|demand| demand.fits) {
+        let kind = &definition.limits[demand.limit].kind;
+        let params = counter_params_of(definition, &definition.limits[demand.limit]);
+        let LimitState { id, counters, shares, by_consumer, reported, by_others, .. } =
+            &mut limits[demand.limit];
+        let limit_id = *id;
+        let scope_value = &demand.scope_value;
+        // Update the records of what the vendor has reported about this limit, and of its use by programs
+        // outside Tollgate.
+        if let Some(reported) = reported.get_mut() {
+            reported.record_grant(scope_value, demand.amount, now.cluster);
+        }
+        if let Some(by_others) = by_others.get_mut() {
+            by_others.record_grant(scope_value, permit, demand.amount, now.cluster);
+        }
+        match counters {
+            Counters::Rate(counters) => {
+                let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, now));
+                if let Some(future) = last_step.and_then(|step| step.future_window(params, now)) {
+                    counter.join_future_window(&future, params, now);
+                }
+                let debit = match new_permit.widened_by {
+                    Some(by) if !definition.limits[demand.limit].shadow => {
+                        counter.debit_widened(params, demand.amount, by, now)
+                    }
+                    // A plain debit would count for as long as the latest permit of a late consumer.
+                    _ if !late_consumers.is_empty() && matches!(counter, RateCounter::SlidingWindow(_)) => {
+                        counter.debit_widened(params, demand.amount, Nanos::ZERO, now)
+                    }
+                    _ => counter.debit(params, demand.amount, now),
+                };
+                set_arrival_expectations(counter, params, &debit, definition, demand, log_version);
+                // Also debit the consumer's budget, if the resource has budgets.
+                let whole = LimitCounter { params, counter: Some(counter) };
+                let budget = budget_context.map(|budget_context| {
+                    Box::new(budget_context.debit(whole, shares, by_consumer, demand, now))
+                });
+                // A permit without a record ends at once, so no release can correct its debits.
+                if new_permit.needs_record {
+                    new_permit.debits.push(Debited {
+                        limit: limit_id,
+                        scope_value: scope_value.clone(),
+                        debit,
+                        budget,
+                    });
+                }
+            }
+            Counters::Slots(counters) => {
+                let Some(concurrency) = kind.concurrency() else { continue };
+                let mut slot = PermitSlot {
+                    limit: limit_id,
+                    scope_value: scope_value.clone(),
+                    index: 0,
+                    kept_for: slot_retention(concurrency),
+                    share: None,
+                    hold_ends_at: end_of_hold(concurrency, log_version, now.cluster),
+                };
+                let reclaim_at = slot.free_at(new_permit.lease_end);
+                let slots = counters.get_or_insert(scope_value, Slots::default);
+                slots.reclaim(now.cluster);
+                slot.index = slots.hold(concurrency, permit, now.cluster, reclaim_at);
+                slot.share = budget_context.and_then(|budget_context| {
+                    budget_context.hold(shares, demand, permit, now.cluster, reclaim_at)
+                });
+                new_permit.slots.push(slot);
+            }
+        }
+    }
+}
+
+/// Sets a rate counter's assumptions about whether and when the call that was just debited reaches the
+/// vendor.
+///
+/// The latest log version takes all three steps. The version checks keep the results of older log entries
+/// unchanged.
+fn set_arrival_expectations(
+    counter: &mut RateCounter,
+    params: CounterParams,
+    debit: &Debit,
+    resource: &Resource,
+    demand: &Demand,
+    log_version: LogVersion,
+) {
+    // These two steps concern windows that open with their first call. Allow for that call never reaching the
+    // vendor.
+    if log_version >= LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST {
+        counter.expect_report(debit);
+    }
+    // Assume that the call has arrived, unless the client reports otherwise.
+    if log_version >= LogVersion::WINDOW_OPENING_CALL_PRESUMED_ARRIVED {
+        counter.presume_arrival(params, debit);
+    }
+    if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
+        // A token bucket normally holds back some capacity for calls that reach the vendor late. Turn that
+        // off if budgets have reserves of the bucket: a reserve must always be available, and unused reserves
+        // already provide the same margin.
+        counter.expect_late_calls(!resource.has_reserves_of(&resource.limits[demand.limit].name));
+    }
+}
+
+/// How long a slot stays taken after its lease expires: `grace` allows for a holder with a slow clock, and
+/// `quarantine` for a call that is still running at the vendor.
+fn slot_retention(concurrency: &Concurrency) -> Nanos {
+    concurrency.grace + concurrency.quarantine
+}

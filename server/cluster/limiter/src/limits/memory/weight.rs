@@ -1,0 +1,100 @@
+//! Estimates the memory that counters use, so that the total across all resources can be bounded.
+
+use crate::{
+    limits::{
+        budgets::share::Share,
+        limit::{Counters, LimitState},
+    },
+    model::{Budget, Label, LimitKind, TokenId},
+    resource::ResourceState,
+};
+
+/// The maximum memory for counters across all resources, with each counter at its largest possible size.
+/// Documented in the public API.
+pub(crate) const MAX_COUNTER_BYTES: u64 = if cfg!(test) { 16 << 20 } else { 3 << 30 };
+
+/// The overhead of a counter: the name of its key, consumer or subject, and its entry in a map that is half
+/// full.
+const COUNTER_OVERHEAD_BYTES: u64 = 512;
+
+/// The maximum memory that a token bucket needs to track how much of each past debit is refundable. See
+/// `counter/dips.rs`.
+const REFUND_HISTORY_BYTES: u64 = 2 << 10;
+
+/// The size of one sub-bucket: a short interval of a sliding window, with the amount granted in it.
+const SUB_BUCKET_BYTES: u64 = 16;
+
+/// The memory that a resource's counters use, and the team whose memory quota it counts against.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CounterMemory {
+    pub bytes: u64,
+    pub team: Option<TokenId>,
+}
+
+/// The maximum size of one counter of this kind. Held slots are excluded, because the bound on leases covers
+/// them.
+fn counter_bytes(kind: &LimitKind) -> u64 {
+    match kind {
+        LimitKind::TokenBucket(_) => COUNTER_OVERHEAD_BYTES + REFUND_HISTORY_BYTES,
+        LimitKind::SlidingWindow(window) => {
+            // `counter/sliding_window.rs` derives this bound. The buffer grows by doubling.
+            let sub_buckets = u64::from(window.resolution) * 3 / 2 + 2;
+            COUNTER_OVERHEAD_BYTES + SUB_BUCKET_BYTES * sub_buckets.next_power_of_two()
+        }
+        _ => COUNTER_OVERHEAD_BYTES,
+    }
+}
+
+impl ResourceState {
+    /// The memory that the resource's counters use, including those of budgets.
+    pub(crate) fn counter_memory(&self) -> CounterMemory {
+        let limits = self.effective.limits.iter().zip(&self.limits);
+        let bytes =
+            limits.map(|(limit, state)| counter_bytes(&limit.kind) * state.counter_count() as u64).sum();
+        CounterMemory { bytes, team: self.memory_charged_to }
+    }
+
+    /// Whether granting a request could add a counter to the limit: for its scope value, for the
+    /// consumer's budget, or for tracking the consumer's usage.
+    pub(crate) fn lacks_counter(
+        &self,
+        limit_index: usize,
+        scope_value: &Label,
+        consumer: &Label,
+        budget: Option<&Budget>,
+    ) -> bool {
+        let LimitState { counters, shares, by_consumer, .. } = &self.limits[limit_index];
+        // A budget's share of the limit has counters of its own.
+        let share = budget.and_then(|budget| shares.iter().find(|share| share.budget == budget.name));
+        let share_lacks_counter = share.is_some_and(|share| !share.used.contains(scope_value));
+        if !counters.contains(scope_value) || share_lacks_counter {
+            return true;
+        }
+        let tracks_consumers = !self.effective.budgets.is_empty();
+        tracks_consumers && by_consumer.get(&(scope_value.clone(), consumer.clone())).is_none()
+    }
+}
+
+impl LimitState {
+    /// The number of the limit's counters, including the counters of its budgets and consumers.
+    pub(crate) fn counter_count(&self) -> usize {
+        let of_share = |share: &Share| share.reserve_used.len() + share.used.len();
+        self.counters.len() + self.shares.iter().map(of_share).sum::<usize>() + self.by_consumer.len()
+    }
+}
+
+impl Counters {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Counters::Rate(counters) => counters.len(),
+            Counters::Slots(counters) => counters.len(),
+        }
+    }
+
+    fn contains(&self, scope_value: &Label) -> bool {
+        match self {
+            Counters::Rate(counters) => counters.get(scope_value).is_some(),
+            Counters::Slots(counters) => counters.get(scope_value).is_some(),
+        }
+    }
+}

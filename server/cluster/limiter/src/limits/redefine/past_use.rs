@@ -1,0 +1,124 @@
+//! Saves the use of a rate limit before its definition changes, and debits that use from a limit of the new
+//! definition.
+//!
+//! The vendor still counts the earlier calls, so a change must not refill a limit. `take_over.rs` and
+//! `resources/inherit_usage.rs` decide which old limit counts against which new limit.
+
+use minicbor::{Decode, Encode};
+
+use crate::{
+    counter::{CounterParams, RateCounter, WallStep},
+    limits::{
+        limit::{Counters, counter_params_of},
+        scoped::Scoped,
+    },
+    model::{Label, Limit, LogVersion, Nanos, Resource, Scope, Stamp},
+    resource::ResourceState,
+};
+
+/// A rate limit of an earlier definition, with its counters.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct PastUse {
+    #[n(0)]
+    pub limit: Limit,
+    #[n(1)]
+    dispatch_tolerance: Nanos,
+    #[n(2)]
+    counters: Scoped<RateCounter>,
+}
+
+impl PastUse {
+    pub(crate) fn counter_params(&self) -> CounterParams<'_> {
+        CounterParams { kind: &self.limit.kind, dispatch_tolerance: self.dispatch_tolerance }
+    }
+
+    pub(crate) fn step_wall_back(&mut self, step: WallStep) {
+        let params = CounterParams { kind: &self.limit.kind, dispatch_tolerance: self.dispatch_tolerance };
+        self.counters.step_wall_back(params, step);
+    }
+
+    /// A lower bound on the time until all the use has expired. `None` if it already has.
+    pub(crate) fn lasts_for(&self, now: Stamp) -> Option<Nanos> {
+        self.counters
+            .iter()
+            .map(|(_, counter)| counter.fresh_in(self.counter_params(), now))
+            .find(|span| !span.is_zero())
+    }
+}
+
+impl ResourceState {
+    /// Stores the limits that a change has dropped, if their use has not expired. It counts again if such a
+    /// limit comes back.
+    pub(crate) fn remember_dropped_limits(&mut self, dropped: impl Iterator<Item = PastUse>, now: Stamp) {
+        self.dropped_limits =
+            dropped.filter(|past| past.lasts_for(now).is_some()).take(Resource::MAX_LIMITS).collect();
+    }
+
+    /// The position and the counted use of each rate limit.
+    pub(crate) fn past_uses(&self) -> Vec<(usize, PastUse)> {
+        (0..self.limits.len())
+            .filter_map(|limit_index| Some((limit_index, self.past_use(limit_index)?)))
+            .collect()
+    }
+
+    /// The counted use of the limit at `limit_index`. `None` for a concurrency limit.
+    pub(crate) fn past_use(&self, limit_index: usize) -> Option<PastUse> {
+        let Counters::Rate(counters) = &self.limits[limit_index].counters else { return None };
+        let limit = self.effective.limits[limit_index].clone();
+        let dispatch_tolerance = self.effective.dispatch_tolerance;
+        Some(PastUse { limit, dispatch_tolerance, counters: counters.clone() })
+    }
+
+    /// Raises the use of the limit at `limit_index` to the use that `past` has counted, but not above the
+    /// limit's size. For example, if `past` has counted 70 calls and the limit has counted 20, it debits 50.
+    pub(crate) fn count_past_use(
+        &mut self,
+        limit_index: usize,
+        past: &PastUse,
+        version: LogVersion,
+        now: Stamp,
+    ) {
+        let limit = &self.effective.limits[limit_index];
+        let Counters::Rate(counters) = &mut self.limits[limit_index].counters else { return };
+        let params = counter_params_of(&self.effective, limit);
+        // A limit has one counter for each scope value, such as a key. The empty label stands for the whole
+        // resource.
+        let past_amounts = past
+            .counters
+            .iter()
+            .map(|(scope_value, counter)| (scope_value, counter.used(past.counter_params(), now)));
+        let whole_resource = [Label::default()];
+        let amounts: Vec<_> = if past.limit.scope == limit.scope {
+            past_amounts.collect()
+        } else {
+            // The use cannot be assigned to the new counters, so each of them counts all of it.
+            let total = past_amounts.map(|(_, used)| used).fold(0, u64::saturating_add);
+            let scope_values =
+                if limit.scope == Scope::Key { &self.effective.keys[..] } else { &whole_resource };
+            scope_values.iter().map(|scope_value| (scope_value, total)).collect()
+        };
+
+        for (scope_value, used) in amounts {
+            let counted = counters.get(scope_value).map_or(0, |counter| counter.used(params, now));
+            let missing = used.min(limit.kind.amount()).saturating_sub(counted);
+            if missing > 0 {
+                let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, now));
+                // An ordinary debit would start a first-request window now, although the start of the
+                // vendor's window is unknown. `debit_carried` avoids that. Log versions before 5 always made
+                // an ordinary debit.
+                let supports_carried_use = version >= LogVersion::EDITS_PRESERVE_USAGE;
+                if supports_carried_use && counted == 0 {
+                    counter.debit_carried(params, missing, now);
+                } else {
+                    counter.debit(params, missing, now);
+                }
+            }
+        }
+    }
+}
+
+/// Whether no new limit inherits the counters of the old limit at `old_index`.
+/// `predecessors` has, for each new limit, the index of the old limit whose counters it inherits.
+pub(crate) fn is_removed(old_index: usize, predecessors: &[Option<usize>]) -> bool {
+    !predecessors.contains(&Some(old_index))
+}

@@ -1,0 +1,281 @@
+//! Validates a request against its resource, and finds the limits that apply and the amount to debit from
+//! each.
+
+use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
+
+use super::{
+    budgets::BudgetContext,
+    operations::{self, known},
+};
+use crate::{
+    counter,
+    health::ScopedCall,
+    model::{
+        Acquire, CallScope, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource, Scope, Violation,
+    },
+    permits::Permit,
+};
+
+/// The amount that a request needs from one counter of one limit.
+#[derive(Clone, Debug)]
+pub(crate) struct Demand {
+    /// The position of the limit in the definition.
+    pub limit: usize,
+    /// The API key, consumer or subject that selects the limit's counter. Empty for a resource-wide limit.
+    pub scope_value: Label,
+    /// The request's cost, its amount of the limit's dimension, or 1 for a slot. Never zero.
+    pub amount: u64,
+    /// Whether the limit has room for the amount. A request is granted even if a shadow limit has no room. It
+    /// starts as false, and is set when the counters are checked.
+    pub fits: bool,
+}
+
+impl Demand {
+    /// Whether the demand is for a slot of an enforced concurrency limit. Only such slots are reported to the
+    /// client.
+    pub(crate) fn is_enforced_slot(&self, resource: &Resource) -> bool {
+        let limit = &resource.limits[self.limit];
+        !limit.shadow && limit.kind.concurrency().is_some()
+    }
+}
+
+/// One demand per limit that applies. Up to four are stored inline, so most requests do not allocate.
+pub(crate) type Demands = SmallVec<Demand, 4>;
+
+/// The operation, key, consumer, subject and endpoint of a call, which select limits and their counters.
+#[derive(Clone, Copy)]
+pub(crate) struct CallLabels<'a> {
+    pub operation: &'a Label,
+    pub key: &'a Label,
+    pub consumer: &'a Label,
+    pub subject: &'a Label,
+    /// The endpoint only determines which calls wait after the vendor refuses a call. It does not select
+    /// limits.
+    pub endpoint: &'a Label,
+}
+
+impl<'a> CallLabels<'a> {
+    /// The labels of a granted permit.
+    pub(crate) fn from_permit(permit: &'a Permit) -> CallLabels<'a> {
+        CallLabels {
+            operation: &permit.operation,
+            key: &permit.key,
+            consumer: &permit.consumer,
+            subject: &permit.subject,
+            endpoint: &permit.endpoint,
+        }
+    }
+
+    /// The labels of a request, if it were granted with the API key `key`.
+    pub(crate) fn from_request(acquire: &'a Acquire, key: &'a Label) -> CallLabels<'a> {
+        CallLabels {
+            operation: &acquire.operation,
+            key,
+            consumer: &acquire.consumer,
+            subject: &acquire.subject,
+            endpoint: &acquire.endpoint,
+        }
+    }
+
+    /// Sets the endpoint to `endpoint`, which comes from a feedback report, unless it is already set. A
+    /// permit may lack an endpoint, for example if it covers many calls.
+    pub(crate) fn or_endpoint(self, endpoint: &'a Label) -> CallLabels<'a> {
+        if self.endpoint.is_empty() { CallLabels { endpoint, ..self } } else { self }
+    }
+
+    /// The operation, or the endpoint if the call has no operation.
+    pub(crate) fn operation_or_endpoint(&self) -> &'a Label {
+        if self.operation.is_empty() { self.endpoint } else { self.operation }
+    }
+
+    /// The narrowest group of calls that this call belongs to: those with the same key, operation (or
+    /// endpoint), consumer and subject.
+    pub(crate) fn scope(&self) -> CallScope {
+        CallScope {
+            key: self.key.clone(),
+            operation: self.operation_or_endpoint().clone(),
+            consumer: self.consumer.clone(),
+            subject: self.subject.clone(),
+        }
+    }
+
+    /// The endpoint, or the operation if the call has no endpoint.
+    pub(crate) fn endpoint_or_operation(&self) -> &'a Label {
+        if self.endpoint.is_empty() { self.operation } else { self.endpoint }
+    }
+
+    /// The result of `scope`, plus the endpoint. Restrictions (pauses and reduced rates after failures) match
+    /// calls by both.
+    pub(crate) fn scope_with_endpoint(&self) -> ScopedCall {
+        ScopedCall { labels: self.scope(), endpoint: self.endpoint_or_operation().clone() }
+    }
+
+    /// The key, consumer or subject that selects the limit's counter, if the call names it.
+    pub(crate) fn scope_value(&self, scope: Scope) -> Option<Label> {
+        let value = match scope {
+            Scope::Resource => return Some(Label::default()),
+            Scope::Key => self.key,
+            Scope::Consumer => self.consumer,
+            Scope::Subject => self.subject,
+        };
+        (!value.is_empty()).then(|| value.clone())
+    }
+}
+
+/// Replaces the contents of `demands` with one demand per limit that applies. A limit applies if it matches
+/// the operation, the amount is not zero, and the call names the key, consumer or subject by which the limit
+/// counts.
+pub(crate) fn collect_demands(
+    resource: &Resource,
+    caller: &CallLabels,
+    cost: u64,
+    amounts: &BTreeMap<Dimension, u64>,
+    demands: &mut Demands,
+) {
+    demands.clear();
+    for (index, limit) in resource.limits.iter().enumerate() {
+        let amount = limit.weight(cost, amounts);
+        let Some(scope_value) = caller.scope_value(limit.scope) else { continue };
+        if amount > 0 && resource.applies(limit, caller.operation, amounts) {
+            demands.push(Demand { limit: index, scope_value, amount, fits: false });
+        }
+    }
+}
+
+/// Validates the request against the definition, without looking at counters. Shadow limits impose no
+/// requirements, because they never block a request.
+pub(crate) fn check(resource: &Resource, acquire: &Acquire) -> Result<(), Violation> {
+    if acquire.cost > MAX_AMOUNT {
+        return Err(Violation::new("cost", format!("must be 1 to {MAX_AMOUNT}, not {}", acquire.cost)));
+    }
+    let cost = operations::cost(resource, acquire);
+    // A resource may reject operations that it does not know.
+    known::check(resource, &acquire.operation)?;
+    let nothing_acquired = BTreeMap::new();
+    check_amounts(resource, &acquire.amounts, &nothing_acquired)?;
+    check_key(resource, &acquire.key)?;
+    for limit in resource.limits.iter().filter(|limit| !limit.shadow) {
+        check_limit(resource, limit, acquire, cost)?;
+    }
+    if let Some(budget_context) = BudgetContext::of(resource, &acquire.consumer) {
+        budget_context.check(acquire, cost)?;
+    }
+    Ok(())
+}
+
+/// Validates the request against one limit, as if that limit were enforced.
+pub(crate) fn check_limit(
+    resource: &Resource,
+    limit: &Limit,
+    acquire: &Acquire,
+    cost: u64,
+) -> Result<(), Violation> {
+    if !resource.applies(limit, &acquire.operation, &acquire.amounts) {
+        return Ok(());
+    }
+    check_scope(limit, acquire, cost)?;
+    check_size(limit, acquire, cost)?;
+    check_lease(limit, acquire.lease)
+}
+
+/// Rejects amounts of dimensions that no limit counts, so that a misspelt dimension does not go unnoticed.
+/// Dimensions in `acquired` are always accepted, so that a redefinition cannot make the release of an earlier
+/// permit fail.
+pub(crate) fn check_amounts(
+    resource: &Resource,
+    amounts: &BTreeMap<Dimension, u64>,
+    acquired: &BTreeMap<Dimension, u64>,
+) -> Result<(), Violation> {
+    for (dimension, amount) in amounts {
+        let field = || format!("amounts[\"{dimension}\"]");
+        if *amount > MAX_AMOUNT {
+            return Err(Violation::new(field(), format!("must be 0 to {MAX_AMOUNT}, not {amount}")));
+        }
+        let is_counted = resource.limits.iter().any(|limit| limit.dimension.as_ref() == Some(dimension));
+        if !is_counted && !acquired.contains_key(dimension) {
+            return Err(Violation::new(field(), unknown_dimension(resource)));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a key that the resource does not have. An empty key is accepted.
+pub(crate) fn check_key(resource: &Resource, key: &Label) -> Result<(), Violation> {
+    if key.is_empty() || resource.keys.contains(key) {
+        Ok(())
+    } else {
+        Err(Violation::new("key", unknown_key(resource)))
+    }
+}
+
+/// Rejects a lease duration outside the range that the limit allows.
+pub(crate) fn check_lease(limit: &Limit, lease: Option<Nanos>) -> Result<(), Violation> {
+    let (Some(concurrency), Some(lease)) = (limit.kind.concurrency(), lease) else { return Ok(()) };
+    if lease < LEASE_MIN || lease > concurrency.lease_max {
+        let most = concurrency.lease_max;
+        let problem =
+            format!("must be {LEASE_MIN} to {most}, the most of limit `{}`, not {lease}", limit.name);
+        return Err(Violation::new("lease", problem));
+    }
+    Ok(())
+}
+
+/// Rejects a request without the consumer or subject by which the limit counts. If the key is missing, the
+/// server chooses one.
+fn check_scope(limit: &Limit, acquire: &Acquire, cost: u64) -> Result<(), Violation> {
+    let (field, value) = match limit.scope {
+        Scope::Consumer => ("consumer", &acquire.consumer),
+        Scope::Subject => ("subject", &acquire.subject),
+        Scope::Resource | Scope::Key => return Ok(()),
+    };
+    if value.is_empty() && limit.weight(cost, &acquire.amounts) > 0 {
+        return Err(Violation::new(
+            field,
+            format!("is required by limit `{}`, which counts by it", limit.name),
+        ));
+    }
+    Ok(())
+}
+
+/// Rejects a request for more than the limit could ever grant.
+fn check_size(limit: &Limit, acquire: &Acquire, cost: u64) -> Result<(), Violation> {
+    let amount = limit.weight(cost, &acquire.amounts);
+    let Some(most) = counter::most(&limit.kind) else { return Ok(()) };
+    if amount <= most {
+        return Ok(());
+    }
+    let field = match &limit.dimension {
+        Some(dimension) => format!("amounts[\"{dimension}\"]"),
+        None => "cost".to_string(),
+    };
+    let problem = format!(
+        "must be at most {most}, the most that limit `{}` ever grants at once, not {amount}",
+        limit.name
+    );
+    Err(Violation::new(field, problem))
+}
+
+fn unknown_key(resource: &Resource) -> String {
+    if resource.keys.is_empty() {
+        "must be empty: the resource has no keys".to_string()
+    } else {
+        format!("is none of the resource's keys: {}", listed(resource.keys.iter()))
+    }
+}
+
+fn unknown_dimension(resource: &Resource) -> String {
+    let mut known: Vec<_> = resource.limits.iter().filter_map(|limit| limit.dimension.as_ref()).collect();
+    known.sort_unstable();
+    known.dedup();
+    if known.is_empty() {
+        "no limit of the resource weighs by a dimension".to_string()
+    } else {
+        format!("no limit of the resource weighs by it; known dimensions: {}", listed(known))
+    }
+}
+
+fn listed<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,81 @@
+//! Handles requests whose call uses a dimension, such as LLM tokens, in an amount that is unknown. An HTTP
+//! wrapper sends such requests, because it states only the call's path.
+//!
+//! A limit on that dimension cannot count them. They wait while the vendor says that nothing is left of it,
+//! and the limit reports that it has counted nothing.
+
+use super::request::CallLabels;
+use crate::{
+    health::Gate,
+    model::{
+        Acquire, CallScope, ClusterTime, DenialReason, Label, Limit, Nanos, Pause, PermitId, ReportedLimit,
+    },
+    resource::ResourceState,
+};
+
+/// Records whether the vendor's figure for a limit on a dimension says that nothing is left. That holds until
+/// the stated reset, or else for a tenth of the time in which the limit refills.
+pub(crate) fn note_figure(
+    state: &mut ResourceState,
+    limit_index: usize,
+    caller: &CallLabels,
+    permit: PermitId,
+    figure: &ReportedLimit,
+    now: ClusterTime,
+) {
+    let limit = &state.effective.limits[limit_index];
+    let rules = &state.effective.feedback;
+    if limit.dimension.is_none() || rules.trusted_percent == 0 {
+        return;
+    }
+    let Some(scope_value) = caller.scope_value(limit.scope) else { return };
+    let Some(refill_time) = limit.kind.full_refill_time() else { return };
+    let wait = figure.resets_in.unwrap_or(Nanos(refill_time.0 / 10)).min(rules.longest_wait);
+    let until = (figure.remaining == Some(0)).then_some(now + wait);
+    state.limits[limit_index].reported.note_spent(&scope_value, permit, until, now);
+}
+
+/// Shut while the vendor has nothing left of an enforced limit that cannot count the request.
+pub(crate) fn gate(state: &ResourceState, acquire: &Acquire, caller: &CallLabels, now: ClusterTime) -> Gate {
+    let mut gate = Gate::Open;
+    for (limit, limit_state) in state.effective.limits.iter().zip(&state.limits) {
+        if !cannot_count(limit, acquire) || limit.shadow {
+            continue;
+        }
+        let Some(scope_value) = caller.scope_value(limit.scope) else { continue };
+        let wait = limit_state.reported.spent_for(&scope_value, now);
+        if !wait.is_zero() {
+            gate = gate.and(paused(limit, caller, wait));
+        }
+    }
+    gate
+}
+
+/// Marks the limits that could not count a granted request, whose permit may never be released.
+pub(crate) fn note_grant(state: &mut ResourceState, acquire: &Acquire) {
+    for (limit, limit_state) in state.effective.limits.iter().zip(&mut state.limits) {
+        limit_state.has_uncounted_grant |= cannot_count(limit, acquire);
+    }
+}
+
+fn cannot_count(limit: &Limit, acquire: &Acquire) -> bool {
+    acquire.from_route.is_some_and(|route| route.lacks_amounts)
+        && limit.dimension.as_ref().is_some_and(|dimension| !acquire.amounts.contains_key(dimension))
+        && limit.counts(&acquire.operation)
+}
+
+/// A pause that names the call's operation or endpoint, because other requests may still get permits.
+fn paused(limit: &Limit, caller: &CallLabels, wait: Nanos) -> Gate {
+    // The text is a valid label, because the name of a limit is short.
+    let reason = Label::new(&format!("the vendor has nothing left of `{}`", limit.name)).unwrap_or_default();
+    let calls = CallScope {
+        operation: caller.operation_or_endpoint().clone(),
+        ..CallScope::of_key(caller.key.clone())
+    };
+    let reason = DenialReason::Paused {
+        key: caller.key.clone(),
+        pause: Box::new(Pause { left: Some(wait), reason }),
+        calls: calls.is_narrow().then(|| Box::new(calls)),
+    };
+    Gate::Shut { reason, opens_in: Some(wait) }
+}

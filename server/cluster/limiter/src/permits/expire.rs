@@ -1,0 +1,104 @@
+//! Removes expired leases, permit records, cached results and idle instances at the start of every log entry.
+//!
+//! **Invariant:** no decision depends on the progress of this cleanup. Permits, slots and results are always
+//! checked against their expiry time, whether or not they have been removed. So the cleanup can be bounded
+//! per entry, and may lag behind.
+
+use super::store::{MAX_SETTLEABLE_IN_ALL, record::Permit};
+use crate::{
+    Limiter,
+    model::{Label, Nanos, PermitId, ResourceName, TokenId},
+};
+
+/// The maximum number of leases expired per log entry. [`Limiter::next_due`] stays in the past while more are
+/// due.
+const ENDED_PER_ENTRY: usize = 4096;
+
+/// The maximum number of permit records removed per log entry, so that a mass expiry does not delay requests.
+const FORGOTTEN_PER_ENTRY: usize = 512;
+
+/// A permit with slots that was neither renewed nor released in time, although its worker is not known to be
+/// silent.
+#[derive(Clone, Debug)]
+pub struct ExpiredLease {
+    /// The permit.
+    pub permit: PermitId,
+    /// Its resource.
+    pub resource: ResourceName,
+    /// Its consumer, which may be empty.
+    pub consumer: Label,
+    /// The time from the grant to the end of the lease.
+    pub lasted: Nanos,
+    /// The caller has said that the call was still running.
+    pub is_running: bool,
+}
+
+impl ExpiredLease {
+    pub(crate) fn of(id: PermitId, permit: &Permit, is_running: bool) -> ExpiredLease {
+        ExpiredLease {
+            permit: id,
+            resource: permit.resource.clone(),
+            consumer: permit.consumer.clone(),
+            lasted: permit.ends_at.since(permit.granted_at),
+            is_running,
+        }
+    }
+}
+
+impl Limiter {
+    /// The leases that the last applied entry has expired.
+    pub fn expired_leases(&self) -> &[ExpiredLease] {
+        &self.last_entry.expired_leases
+    }
+
+    /// Does one log entry's portion of the cleanup, and applies pending template changes to a few more
+    /// instances.
+    pub(crate) fn expire(&mut self) {
+        let now = self.now.cluster;
+        // End the leases that have run out.
+        for _ in 0..ENDED_PER_ENTRY {
+            let Some((id, permit)) = self.permits.expire_next(now) else { break };
+            self.leases_expired += 1;
+            if !permit.slots.is_empty() && permit.silent_since.is_none() {
+                self.last_entry.expired_leases.push(ExpiredLease::of(id, permit, false));
+            }
+            if permit.request_id.is_some() {
+                // A retry of the request must not get this permit as a usable grant.
+                self.request_ids.end(id);
+            }
+        }
+        // Remove the records of permits that are no longer needed.
+        for _ in 0..FORGOTTEN_PER_ENTRY {
+            let Some((id, permit)) = self.permits.forget_next(now) else { break };
+            self.remove_references_to(id, &permit);
+        }
+        self.drop_expired_results();
+        self.propagate_template_changes();
+        self.remove_idle_instances();
+    }
+
+    /// Bounds the number of stored permits without a lease, both in total and for `team`, by evicting the
+    /// oldest. Such permits are stored only so that a release can correct their cost. Each grant adds at most
+    /// one.
+    pub(crate) fn evict_excess_permits(&mut self, team: Option<TokenId>) {
+        let share = self.share(team, MAX_SETTLEABLE_IN_ALL as u64);
+        while let Some((id, permit)) = team.and_then(|team| self.permits.evict_if_over_quota(team, share)) {
+            self.remove_references_to(id, &permit);
+        }
+        while let Some((id, permit)) = self.permits.evict_excess_permits() {
+            self.remove_references_to(id, &permit);
+        }
+    }
+
+    /// Removes the remaining references to a permit that was taken out of `self.permits`. If identical
+    /// requests are waiting for its call, ends that call without a result.
+    fn remove_references_to(&mut self, id: PermitId, permit: &Permit) {
+        if let Some(state) = self.resources.get_mut(&permit.resource) {
+            state.leased.remove(&id);
+            state.settleable.remove(&id);
+            state.forget_try(id, permit);
+        }
+        let result = None;
+        self.end_coalesced_call(id, permit, result);
+    }
+}

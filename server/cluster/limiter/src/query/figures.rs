@@ -1,0 +1,206 @@
+//! Metrics of all resources. They are read from a copy on another thread, so they never delay a decision.
+
+use super::usage;
+use crate::{
+    Limiter,
+    health::{Gate, calls},
+    limits::CallLabels,
+    model::{
+        CallOutcome, CircuitState, DenialReason, Label, LimitFigures, Nanos, PaceStatus, Resource,
+        ResourceName, ResourceUsage, Scope, Stamp, VendorCondition,
+    },
+    resource::ResourceState,
+};
+
+/// A copy-on-write snapshot of all resources.
+#[derive(Clone, Debug, Default)]
+pub struct ResourcesCopy {
+    /// Holds only the time, the resources, the permit records and the changes of templates.
+    limiter: Limiter,
+}
+
+/// A summary of a resource for metrics. Its size does not grow with the number of consumers or subjects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResourceFigures {
+    /// The resource's name.
+    pub name: ResourceName,
+    /// For an instance, the name of its template.
+    pub template: Option<ResourceName>,
+    /// The usage of each limit in definition order, with the time that the limit takes to refill completely
+    /// (`None` for slots). A limit per key lists all keys. A limit per consumer or subject lists only its
+    /// most used counter, without the name.
+    pub limits: Vec<(LimitFigures, Option<Nanos>)>,
+    /// The keys that cannot be used regardless of their limits, each with the reason. An empty key stands for
+    /// a resource without keys.
+    pub stopped: Vec<(Label, DenialReason)>,
+    /// The keys whose permits are granted at a reduced rate because of the vendor's feedback. An empty key
+    /// stands for the whole resource.
+    pub paced: Vec<(Label, PaceStatus)>,
+    /// Whether any circuit breaker has counted recent failures, or is restricting calls.
+    pub has_circuit_failures: bool,
+    /// The keys that are out of use because the vendor has rejected them, unless an operator has disabled
+    /// them.
+    pub rejected_keys: Vec<Label>,
+    /// The vendor may refuse only a group of calls, such as those of one operation or subject. This is the
+    /// longest remaining pause of any such group. Zero if the groups are only slowed down, and `None` if
+    /// there are no such groups.
+    pub refused_wait: Option<Nanos>,
+    /// How much longer the vendor pauses every key of the resource. `None` if at least one key is not paused.
+    pub vendor_wait: Option<Nanos>,
+}
+
+impl Limiter {
+    /// The name under which metrics and the history count a resource: the template's name for an instance, or
+    /// else its own.
+    pub fn series_name<'a>(&'a self, name: &'a ResourceName) -> &'a ResourceName {
+        self.template_of(name).unwrap_or(name)
+    }
+
+    /// Takes a cheap copy of all resources, to be read as of `stamp`.
+    pub fn copy_resources(&self, stamp: Stamp) -> ResourcesCopy {
+        let resources = self.resources.clone();
+        let permits = self.permits.copy_records();
+        ResourcesCopy {
+            limiter: Limiter {
+                now: self.now.max(stamp),
+                resources,
+                permits,
+                templates: self.templates.clone(),
+                ..Limiter::new(self.log_version)
+            },
+        }
+    }
+}
+
+impl ResourcesCopy {
+    /// The summary of each resource, in name order.
+    pub fn figures(&self) -> impl Iterator<Item = ResourceFigures> {
+        self.limiter.resources.iter().map(|state| figures(state, self.limiter.now))
+    }
+
+    /// The summary of an instance that was removed because it was idle. `None` if the name exists, or matches
+    /// no template.
+    pub fn figures_of_removed_instance(&self, name: &ResourceName) -> Option<ResourceFigures> {
+        if self.limiter.resources.get(name).is_some() {
+            return None;
+        }
+        // `up_to_date_state` builds an unused instance from the template.
+        Some(figures(&*self.limiter.up_to_date_state(name)?, self.limiter.now))
+    }
+
+    /// See [`Limiter::series_name`].
+    pub fn series_name<'a>(&'a self, name: &'a ResourceName) -> &'a ResourceName {
+        self.limiter.series_name(name)
+    }
+
+    /// The definition of a resource, or of an instance that exists.
+    pub fn definition(&self, name: &ResourceName) -> Option<&Resource> {
+        self.limiter.definition(name)
+    }
+
+    /// The number of held slots of a resource.
+    pub fn held_slots(&self, name: &ResourceName) -> u64 {
+        let Some(state) = self.limiter.resources.get(name) else { return 0 };
+        let held = (0..state.limits.len()).flat_map(|limit_index| {
+            self.limiter.held_slots_of_limit(state, limit_index, self.limiter.now.cluster)
+        });
+        held.count() as u64
+    }
+
+    /// The full usage of one resource, as [`Limiter::usage`] returns it.
+    pub fn usage(
+        &self,
+        name: &ResourceName,
+        max_scope_values: usize,
+        max_held: usize,
+    ) -> Option<ResourceUsage> {
+        self.limiter.usage(self.limiter.now, name, None, max_scope_values, max_held)
+    }
+}
+
+/// Summarises one resource for metrics.
+fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
+    // The effective definition has its limits lowered to the amounts that the vendor reports.
+    let definition = &state.effective;
+    // A resource without keys is checked once, with an empty key.
+    let only_empty_key = [Label::default()];
+    let keys = if definition.keys.is_empty() { &only_empty_key[..] } else { &definition.keys[..] };
+    let stopped = stopped_keys(state, keys, now);
+    let conditions = state.vendor_conditions(now.cluster);
+    let refused = state.refused_calls(now.cluster).into_iter();
+    let group_pauses =
+        refused.map(|refused| refused.pause.and_then(|pause| pause.left).unwrap_or(Nanos::ZERO));
+
+    ResourceFigures {
+        rejected_keys: rejected_keys(state, &conditions, now),
+        name: definition.name.clone(),
+        template: state.template().cloned(),
+        limits: (0..state.limits.len()).map(|limit_index| limit_figures(state, limit_index, now)).collect(),
+        stopped,
+        has_circuit_failures: conditions.iter().any(|condition| condition.circuit.is_some()),
+        paced: conditions
+            .into_iter()
+            .filter_map(|condition| Some((condition.key, condition.pace?)))
+            .collect(),
+        refused_wait: group_pauses.max(),
+        // `None` sorts first, so a single key without a pause makes the result `None`.
+        vendor_wait: keys.iter().map(|key| vendor_wait(state, key, now)).min().flatten(),
+    }
+}
+
+/// The keys among `keys` that get no permits, each with the reason.
+fn stopped_keys(state: &ResourceState, keys: &[Label], now: Stamp) -> Vec<(Label, DenialReason)> {
+    let none = Label::default();
+    let mut stopped = Vec::new();
+    for key in keys {
+        let any_call = CallLabels { operation: &none, key, consumer: &none, subject: &none, endpoint: &none };
+        match calls::for_first_try(state, &any_call, now.cluster) {
+            // A key with a reduced rate still gets permits, so it does not count as stopped.
+            Gate::Open | Gate::Shut { reason: DenialReason::Paced { .. }, .. } => {}
+            Gate::Shut { reason, .. } => stopped.push((key.clone(), reason)),
+        }
+    }
+    stopped
+}
+
+/// The keys that the vendor has rejected, except for keys that an operator has taken out of use. A rejected
+/// key is the only client error that opens a circuit breaker.
+fn rejected_keys(state: &ResourceState, conditions: &[VendorCondition], now: Stamp) -> Vec<Label> {
+    let mut rejected = Vec::new();
+    for condition in conditions {
+        if let Some(circuit) = &condition.circuit
+            && circuit.state != CircuitState::Closed
+            && circuit.opened_by == Some(CallOutcome::ClientError)
+            && !matches!(
+                state.gate(&condition.key, now.cluster),
+                Gate::Shut { reason: DenialReason::KeyUnavailable, .. }
+            )
+        {
+            rejected.push(condition.key.clone());
+        }
+    }
+    rejected
+}
+
+/// How much longer all calls with this key are paused because of the vendor's responses. `None` if they are
+/// not paused.
+fn vendor_wait(state: &ResourceState, key: &Label, now: Stamp) -> Option<Nanos> {
+    let paused = state.restrictions.pause_of_key(key, now.cluster).and_then(|pause| pause.left);
+    state.availability.vendor_wait(key, now.cluster).max(paused)
+}
+
+/// Returns the usage of one limit, and the time that it takes to refill completely. Names of consumers and
+/// subjects are removed, so that the number of metric series stays bounded.
+fn limit_figures(state: &ResourceState, limit_index: usize, now: Stamp) -> (LimitFigures, Option<Nanos>) {
+    let limit = &state.effective.limits[limit_index];
+    let is_per_key = limit.scope == Scope::Key;
+    let max_counters = if is_per_key { state.effective.keys.len() } else { 1 };
+    let any_counter = |_: &Label| true;
+    let mut figures = usage::figures(state, limit_index, &any_counter, max_counters, now);
+    if !is_per_key {
+        for counter in &mut figures.counters {
+            counter.scope_value = Label::default();
+        }
+    }
+    (figures, limit.kind.full_refill_time())
+}

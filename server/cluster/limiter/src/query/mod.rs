@@ -1,0 +1,23 @@
+//! Answers the waiting queue's questions about requests that do not fit yet.
+
+mod dry_run;
+mod estimate;
+mod figures;
+mod operations;
+mod queue;
+mod usage;
+
+pub use self::{
+    estimate::HORIZON,
+    figures::{ResourceFigures, ResourcesCopy},
+    operations::Spelling,
+    queue::{
+        BlockingKey, Grouping,
+        forecast::{Forecast, Load},
+        freed::Freed,
+        line::WaitLine,
+        obstacle::Obstacle,
+        preview::Passage,
+        turns::UrgentTraffic,
+    },
+};

@@ -1,0 +1,261 @@
+//! Usage reports for operators. They are computed from the current state, for a time that may be later than
+//! the last log entry.
+//!
+//! `value` is short for scope value. Amounts come from the effective definition.
+
+mod budgets;
+
+use crate::{
+    Limiter,
+    counter::{RateCounter, SlotHolder, Slots},
+    limits::{Counters, Demand, Scoped, time_until_room},
+    model::{ClusterTime, CounterFigures, HeldSlot, Label, LimitFigures, ResourceName, ResourceUsage, Stamp},
+    resource::ResourceState,
+};
+
+impl Limiter {
+    /// The resource's usage at `stamp`. Lists at most `max_scope_values` counters per limit, least available
+    /// first, and at most `max_held` held slots. With a `scope_value`, limits per key, consumer or subject
+    /// show only the counter of that value.
+    pub fn usage(
+        &self,
+        stamp: Stamp,
+        name: &ResourceName,
+        scope_value: Option<&Label>,
+        max_scope_values: usize,
+        max_held: usize,
+    ) -> Option<ResourceUsage> {
+        let now = self.now.max(stamp);
+        let state = &*self.up_to_date_state(name)?;
+        let as_subject = scope_value.and_then(Label::lowercase_email);
+        // The counter of a resource-wide limit has an empty value, and is always shown.
+        let is_wanted = |value: &Label| {
+            value.is_empty()
+                || scope_value.is_none_or(|scope_value| scope_value == value)
+                || as_subject.as_ref() == Some(value)
+        };
+        let limits = (0..state.limits.len())
+            .map(|limit_index| figures(state, limit_index, &is_wanted, max_scope_values, now))
+            .collect();
+        let held = (0..state.limits.len())
+            .flat_map(|limit_index| self.held_slots_of_limit(state, limit_index, now.cluster));
+        // Find the permits without slots whose cost a release can still correct.
+        let settleable = state.settleable.iter().filter(|(_, ends_at)| now.cluster < **ends_at);
+        Some(ResourceUsage {
+            stored: self.describe_resource(state, now.cluster),
+            limits,
+            held: held.filter(|slot| is_wanted(&slot.scope_value)).take(max_held).collect(),
+            settleable_permits: settleable.count() as u64,
+            budgets: budgets::budgets(state, &is_wanted, max_scope_values, now),
+            consumers: self.consumers(state, now),
+            reached_max_instances: self.max_instances_in_way_of(name),
+            // The limiter knows neither the queue nor the disk, so the replica fills these in.
+            waiting: 0,
+            storage_full: false,
+            wall_lead: None,
+        })
+    }
+
+    /// The held slots of one limit. A rate limit has none.
+    pub(crate) fn held_slots_of_limit<'a>(
+        &'a self,
+        state: &'a ResourceState,
+        limit_index: usize,
+        now: ClusterTime,
+    ) -> impl Iterator<Item = HeldSlot> + 'a {
+        let scoped = match &state.limits[limit_index].counters {
+            Counters::Slots(scoped) => Some(scoped),
+            Counters::Rate(_) => None,
+        };
+        let counters = scoped.into_iter().flat_map(Scoped::iter);
+        let held = counters
+            .flat_map(|(value, slots)| slots.held().map(move |(index, holder)| (value, index, holder)));
+        held.filter_map(move |(value, index, holder)| {
+            self.held_slot(state, limit_index, value, index, holder, now)
+        })
+    }
+
+    /// Describes one slot and its holder. `None` if the slot is due to be reclaimed.
+    fn held_slot(
+        &self,
+        state: &ResourceState,
+        limit_index: usize,
+        value: &Label,
+        index: u32,
+        holder: &SlotHolder,
+        now: ClusterTime,
+    ) -> Option<HeldSlot> {
+        if holder.reclaim_at <= now {
+            return None;
+        }
+        let limit = &state.effective.limits[limit_index];
+        let limit_id = state.limits[limit_index].id;
+
+        // Skip a slot whose permit record was evicted.
+        let permit = self.permits.get(holder.permit)?;
+        let slot = permit.slots.iter().find(|slot| (slot.limit, slot.index) == (limit_id, index))?;
+        // A slot of a shadow limit can have a shorter lease than its permit, so derive that lease from the
+        // time at which the slot is reclaimed. That does not work for a silent worker (one that has stopped
+        // sending heartbeats), whose slot may be reclaimed early.
+        let is_silent = permit.silent_since.is_some();
+        let lease_end =
+            if is_silent { permit.ends_at } else { permit.ends_at.min(holder.reclaim_at - slot.kept_for) };
+        Some(HeldSlot {
+            limit: limit.name.clone(),
+            scope_value: value.clone(),
+            index,
+            // Permit ids only rise, so each holder of a slot gets a higher generation than the one before.
+            generation: holder.permit.0,
+            permit: holder.permit,
+            consumer: permit.consumer.clone(),
+            subject: permit.subject.clone(),
+            operation: permit.operation.clone(),
+            held_for: now.since(permit.granted_at),
+            lease_left: lease_end.since(now),
+            free_in: (permit.is_unanswered || is_silent).then(|| holder.reclaim_at.since(now)),
+        })
+    }
+}
+
+/// The usage of one limit. Lists the `max` counters with the least available, among those whose key, consumer
+/// or subject passes the filter `is_wanted`.
+pub(crate) fn figures(
+    state: &ResourceState,
+    limit_index: usize,
+    is_wanted: &impl Fn(&Label) -> bool,
+    max: usize,
+    now: Stamp,
+) -> LimitFigures {
+    let limit = &state.effective.limits[limit_index];
+    let params = state.counter_params(limit_index);
+    let vendor_reported = &state.limits[limit_index].reported;
+    let mut used_up = 0;
+    let count_if_used_up = |counter: &CounterFigures| used_up += u64::from(counter.is_used_up());
+    let (counters, counter_count) = match &state.limits[limit_index].counters {
+        Counters::Rate(scoped) => {
+            // An idle counter may have been dropped although the vendor still blocks its key, consumer or
+            // subject. Report an unused counter in its place, so that the block is visible.
+            let fresh = RateCounter::fresh(params, now);
+            let dropped = vendor_reported.restricted(now.cluster).filter(|value| scoped.get(value).is_none());
+            let dropped: Vec<_> = dropped.map(|value| (value, &fresh)).collect();
+            let count = scoped.len() + dropped.len();
+            let selected = scoped.iter().chain(dropped).filter(|(value, _)| is_wanted(value));
+            let figures =
+                selected.map(|(value, counter)| rate_figures(state, limit_index, value, counter, now));
+            let mut listed = least_available(figures.inspect(count_if_used_up), max);
+            for counter in listed.iter_mut().filter(|counter| counter.is_used_up()) {
+                let one_unit = Demand {
+                    limit: limit_index,
+                    scope_value: counter.scope_value.clone(),
+                    amount: 1,
+                    fits: false,
+                };
+                counter.room_in = Some(time_until_room(state, &one_unit, now));
+            }
+            (listed, count)
+        }
+        Counters::Slots(scoped) => {
+            let selected = scoped.iter().filter(|(value, _)| is_wanted(value));
+            let figures = selected
+                .filter_map(|(value, slots)| slot_figures(state, limit_index, value, slots, now.cluster));
+            (least_available(figures.inspect(count_if_used_up), max), scoped.len())
+        }
+    };
+    LimitFigures {
+        limit: limit.name.clone(),
+        counters,
+        used_up,
+        scope_values: counter_count as u64,
+        uncounted_calls: state.limits[limit_index]
+            .uncounted_calls
+            .max(state.limits[limit_index].has_uncounted_grant.into()),
+        shadow_calls: state.limits[limit_index].shadow_calls.as_deref().copied(),
+        longest_call: limit.kind.concurrency().and(state.durations.longest_served(now.cluster)),
+    }
+}
+
+/// The usage of one counter of a rate limit.
+fn rate_figures(
+    state: &ResourceState,
+    limit_index: usize,
+    value: &Label,
+    counter: &RateCounter,
+    now: Stamp,
+) -> CounterFigures {
+    let limit_state = &state.limits[limit_index];
+    let params = state.counter_params(limit_index);
+    // Log versions before 6 store the use by programs outside Tollgate in `reported`, and later versions in
+    // `by_others`.
+    let refill_time = params.kind.full_refill_time().unwrap_or_default();
+    let used_by_others = limit_state.by_others.amount(value, counter, params, now)
+        + limit_state.reported.by_others(value, refill_time, now.cluster);
+    CounterFigures {
+        scope_value: value.clone(),
+        amount: params.kind.amount(),
+        used: counter.used(params, now),
+        available: counter.available(params, now),
+        full_in: counter.fresh_in(params, now),
+        used_by_others,
+        held_for: limit_state.reported.blocked_for(value, now.cluster),
+        pace: limit_state.reported.pace(value, now.cluster),
+        room_in: None,
+        refusals: None,
+    }
+}
+
+/// The usage of one counter of a concurrency limit. `None` if the limit is of another kind.
+fn slot_figures(
+    state: &ResourceState,
+    limit_index: usize,
+    value: &Label,
+    slots: &Slots,
+    now: ClusterTime,
+) -> Option<CounterFigures> {
+    let limit_state = &state.limits[limit_index];
+    // After refusals by the vendor, fewer slots may be usable than the limit defines.
+    let defined = state.effective.limits[limit_index].kind.concurrency()?;
+    let usable = limit_state.usable_concurrency(defined, value, now);
+    Some(CounterFigures {
+        scope_value: value.clone(),
+        amount: usable.slots.into(),
+        used: slots.counting(&usable, now),
+        available: slots.available(&usable, now),
+        full_in: slots.fresh_in(now),
+        used_by_others: 0,
+        held_for: limit_state.reported.blocked_for(value, now),
+        pace: None,
+        room_in: None,
+        refusals: limit_state.restricted_slots.refusals(value, now),
+    })
+}
+
+/// Returns the `max` counters with the least available, while holding at most twice that many in memory.
+fn least_available(figures: impl Iterator<Item = CounterFigures>, max: usize) -> Vec<CounterFigures> {
+    let mut least: Vec<CounterFigures> = Vec::new();
+    // The last counter that the latest sort has kept among the first `max`. Most counters sort after it.
+    let mut cutoff: Option<CounterFigures> = None;
+    for figure in figures {
+        if cutoff.as_ref().is_some_and(|cutoff| sort_key(&figure) > sort_key(cutoff)) {
+            continue;
+        }
+        least.push(figure);
+        if least.len() >= 2 * max.max(1) {
+            sort_and_truncate(&mut least, max);
+            cutoff = least.last().cloned();
+        }
+    }
+    sort_and_truncate(&mut least, max);
+    least
+}
+
+fn sort_and_truncate(figures: &mut Vec<CounterFigures>, max: usize) {
+    figures.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
+    figures.truncate(max);
+}
+
+fn sort_key(counter: &CounterFigures) -> (i64, &Label) {
+    // A counter that the vendor blocks sorts as if it had nothing available.
+    let is_blocked_by_vendor = !counter.held_for.is_zero();
+    let available = if is_blocked_by_vendor { counter.available.min(0) } else { counter.available };
+    (available, &counter.scope_value)
+}

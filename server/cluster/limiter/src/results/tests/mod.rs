@@ -1,0 +1,3 @@
+//! Property tests of shared results. [`crate::tests`] has their generators and helpers.
+
+mod coalescing;
