@@ -5,17 +5,28 @@
 //! digest on every node. The Raft replica around it decides *when* a command is applied and which caller gets
 //! the reply. Only this crate decides what a command does.
 //!
-//! Read in this order:
+//! [`Limiter::apply`] is the only way to change the state, and returns what happened as [`Events`]. Questions go to
+//! a [`View`], or to a [`DryRun`] of commands that are not applied yet. The vocabulary is in [`model`], a crate
+//! that the proxy and the commands use too.
 //!
-//! * [`model`]: the vocabulary, a crate that the proxy and the commands use too. Definitions of resources and
-//!   limits, commands, outcomes and time.
-//! * [`counter`]: one file per kind of limit, each a small integer algorithm with its proof in the comments.
-//! * [`state`]: the replicated state. Resources with their counters, permits, slots and request ids.
-//! * [`apply`]: how each command changes the state.
-//! * [`LogVersion`]: which behaviour applies to a log entry, where releases differ. You can skip `replay`,
-//!   which has only older behaviour.
-//! * [`backup`]: the file from which another cluster restores the state.
-//! * [`estimate`]: how long work would take, computed by simulating it on a copy of the state.
+//! Each topic has a folder with its state, its commands and its tests. Its state is private, so other topics can
+//! change it only through the methods of these types:
+//!
+//! | folder | decides | for one resource | for the cluster |
+//! |---|---|---|---|
+//! | `limits` | whether a request fits its limits and budgets, and what its call has used | `Limits` | `CounterBytes` |
+//! | `health` | whether the vendor may be called, and how fast | `Health` | |
+//! | `permits` | who holds a permit, from its request to its release | `ResourcePermits` | `Permits` |
+//! | `results` | which calls share a result, and which cached responses are stale | `Coalesced` | `Results` |
+//! | `catalog` | which resources, templates and tokens exist | `Origin` | `Catalog`, `Resources` |
+//!
+//! The other folders serve them:
+//!
+//! * `apply` passes each command to its topic.
+//! * [`counter`] has one file per kind of limit, each a small integer algorithm with its proof in the comments.
+//! * `query` reads every topic, and changes none.
+//! * `replay` has only the behaviour of an older [`LogVersion`], so you can skip it. Each of its parts is a module
+//!   of the topic whose state it needs.
 //!
 //! Invariants:
 //!
@@ -69,6 +80,7 @@ mod call;
 mod catalog;
 mod collections;
 pub mod counter;
+mod encoding;
 mod health;
 mod limits;
 mod permits;
@@ -82,13 +94,12 @@ mod tests;
 pub use tollgate_model::{self as model, *};
 
 pub use self::{
-    apply::{Corrupt, Limiter, Totals},
-    catalog::{Holder, READ_AHEAD},
+    apply::{Corrupt, Events, Limiter},
+    catalog::{MAX_RESOURCES, READ_AHEAD},
     limits::UncountedLimit,
     permits::ExpiredLease,
     query::{
-        BlockingKey, Forecast, Freed, Grouping, HORIZON, Load, Obstacle, Passage, ResourceFigures,
-        ResourcesCopy, Spelling, UrgentTraffic, WaitLine,
+        BlockingKey, Forecast, Freed, Grouping, HORIZON, Holder, Load, Obstacle, Passage, ResourceFigures,
+        ResourcesCopy, Spelling, Totals, UrgentTraffic, WaitLine,
     },
-    resource::MAX_RESOURCES,
 };

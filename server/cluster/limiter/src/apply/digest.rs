@@ -23,13 +23,13 @@ fn fold_all(digest: u64, values: &[u64]) -> u64 {
     values.iter().copied().fold(digest, fold)
 }
 
-pub(crate) fn fold_stamp(digest: u64, stamp: Stamp) -> u64 {
+pub(super) fn fold_stamp(digest: u64, stamp: Stamp) -> u64 {
     fold_all(digest, &[stamp.cluster.0, stamp.wall.0.cast_unsigned()])
 }
 
 /// Mixes in a tag for the kind of result, and then its values. The tags must never change, because nodes of
 /// different versions compare their digests.
-pub(crate) fn fold_answer(digest: u64, answer: &CommandResult) -> u64 {
+pub(super) fn fold_answer(digest: u64, answer: &CommandResult) -> u64 {
     match answer {
         Ok(CommandOutcome::Granted(grant)) => fold_grant(fold(digest, 1), grant),
         Ok(CommandOutcome::Denied(denial)) => fold_denial(fold(digest, 2), denial),

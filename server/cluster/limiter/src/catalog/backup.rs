@@ -12,7 +12,7 @@ use crate::{
 impl Limiter {
     /// Whether there are no resources and no tokens.
     pub fn is_empty(&self) -> bool {
-        self.resources.len() == 0 && self.tokens.iter().next().is_none()
+        self.resources.len() == 0 && self.catalog.tokens.iter().next().is_none()
     }
 
     /// Encodes this state as a backup file. Takes about as long as a snapshot.
@@ -27,19 +27,19 @@ impl Limiter {
             return copy.back_up(source);
         }
         let Source { cluster, founding, entry, complete_until } = source;
-        let tokens = self.tokens.iter().map(|(_, token)| token);
+        let tokens = self.catalog.tokens.iter().map(|(_, token)| token);
         let head = Head {
             log_version: self.log_version,
             cluster,
             founding,
             complete_until,
-            requires_tokens: self.tokens.are_required(),
+            requires_tokens: self.catalog.tokens.are_required(),
             entry,
             now: self.now,
             resources: self.resources.len() as u64,
             tokens: tokens.filter(|token| !token.has_ended(self.now.wall)).cloned().collect(),
-            permits_granted: self.permits_granted,
-            definitions_stored: self.definitions_stored,
+            permits_granted: self.permits.last_granted().0,
+            definitions_stored: self.catalog.definitions_stored,
         };
         // The file has the header, and then one record per resource.
         let mut file = backup::begin();

@@ -10,14 +10,17 @@ use super::templates::instance::TemplateEvent;
 use crate::{
     Limiter,
     collections::Shared,
-    limits::{COUNTER_MEMORY_FULL, CounterMemory},
+    limits::{COUNTER_MEMORY_FULL, CounterMemory, Limits},
     model::{
-        CommandError, CommandOutcome, CommandResult, DeleteResource, Resource, ResourceName, TokenId,
-        TokenQuota, UpdateResource, Violation,
+        ClusterTime, CommandError, CommandOutcome, CommandResult, DeleteResource, Resource, ResourceName,
+        StoredResource, TokenId, TokenQuota, UpdateResource, Violation,
     },
-    resource::{MAX_RESOURCES, ResourceState},
-    results::forget_results,
+    resource::ResourceState,
 };
+
+/// The maximum number of resources, chosen so that every node can hold them and their counters in memory.
+/// Documented in the public API.
+pub const MAX_RESOURCES: usize = 100_000;
 
 impl Limiter {
     /// Creates a resource, a template or an override. It counts against the resource quota of `team`.
@@ -27,8 +30,8 @@ impl Limiter {
         self.check_may_create(existing, team)?;
         fail_on_violation(resource.validate())?;
 
-        let memory_before = existing.map_or(CounterMemory::default(), ResourceState::counter_memory);
-        let generation = self.definitions_stored + 1;
+        let memory_before = existing.map_or(CounterMemory::default(), |state| state.limits.counter_memory());
+        let generation = self.catalog.definitions_stored + 1;
         // If a template matches the name, start from its instance, whether or not that is stored yet.
         let mut state = match existing.cloned().or_else(|| self.new_instance(name)) {
             Some(mut state) => {
@@ -36,16 +39,14 @@ impl Limiter {
                 state.take_over(resource.clone(), generation, &self.permits, self.log_version, self.now);
                 state
             }
-            None => ResourceState::new(resource.clone(), generation, self.now),
+            None => ResourceState::new(Limits::new(resource.clone(), generation, self.now)),
         };
-        if self.counter_bytes.would_exceed_max(memory_before, state.counter_memory()) {
+        if self.counter_bytes.would_exceed_max(memory_before, state.limits.counter_memory()) {
             return Err(COUNTER_MEMORY_FULL);
         }
-        self.definitions_stored = generation;
-        state.created_by = team;
-        // Ignore the quotas that the vendor reports for earlier permits, so that old responses cannot undo
-        // this definition.
-        state.ignore_reports_until = self.permits_granted;
+        self.catalog.definitions_stored = generation;
+        state.origin.created_by = team;
+        state.limits.ignore_figures_until(self.permits.last_granted());
         self.store_definition(state);
         // Cancel any restore in progress, because a restore needs a cluster without resources.
         self.abandon_restore();
@@ -58,19 +59,19 @@ impl Limiter {
         // Reject a stale update, and any update of an instance, which has no definition of its own. To change
         // an instance, the node proposes the creation of an override instead.
         let is_instance = self.template_of(name).is_some();
-        if update.generation != state.generation || is_instance {
-            return Err(CommandError::StaleGeneration { current: state.generation });
+        if update.generation != state.limits.generation() || is_instance {
+            return Err(CommandError::StaleGeneration { current: state.limits.generation() });
         }
         // Do nothing if the definition is unchanged. `written_definition()` is the user's version, without
         // limits lowered by vendor reports.
-        if *state.written_definition() == update.resource {
+        if **state.limits.written_definition() == update.resource {
             return self.stored_outcome(name);
         }
         fail_on_violation(update.resource.validate())?;
-        fail_on_violation(state.written_definition().check_change(&update.resource))?;
+        fail_on_violation(state.limits.written_definition().check_change(&update.resource))?;
         let mut changed = state.clone();
         let resource = update.resource.clone();
-        let generation = self.definitions_stored + 1;
+        let generation = self.catalog.definitions_stored + 1;
         if name.is_template() {
             // Change a template in the same way as its instances will change, so that an unused instance
             // still equals a new one.
@@ -79,8 +80,8 @@ impl Limiter {
             changed.update(resource, generation, &self.permits, self.log_version, self.now);
         }
         self.check_memory_for_update(name, state, &changed)?;
-        self.definitions_stored = generation;
-        changed.ignore_reports_until = self.permits_granted;
+        self.catalog.definitions_stored = generation;
+        changed.limits.ignore_figures_until(self.permits.last_granted());
         self.store_definition(changed);
         self.stored_outcome(name)
     }
@@ -90,11 +91,11 @@ impl Limiter {
     pub(crate) fn delete_resource(&mut self, delete: &DeleteResource) -> CommandResult {
         let name = &delete.name;
         let state = self.resources.get(name).ok_or(CommandError::ResourceNotFound)?;
-        if delete.generation != 0 && delete.generation != state.generation {
-            return Err(CommandError::StaleGeneration { current: state.generation });
+        if delete.generation != 0 && delete.generation != state.limits.generation() {
+            return Err(CommandError::StaleGeneration { current: state.limits.generation() });
         }
 
-        let is_explicitly_defined = state.instance.is_none();
+        let is_explicitly_defined = state.origin.instance.is_none();
         // The template that takes over: it turns an override into an instance, or adopts the instances of a
         // deleted template.
         let successor = if is_explicitly_defined { self.template_for(name) } else { None };
@@ -114,7 +115,13 @@ impl Limiter {
         match successor {
             Some(template) => {
                 let mut instance = state.clone();
-                instance.join(template, self.definitions_stored, &self.permits, self.log_version, self.now);
+                instance.join(
+                    template,
+                    self.catalog.definitions_stored,
+                    &self.permits,
+                    self.log_version,
+                    self.now,
+                );
                 self.store_resource(instance);
             }
             None => self.remove_resource(name),
@@ -129,13 +136,13 @@ impl Limiter {
         team: Option<TokenId>,
     ) -> Result<(), CommandError> {
         let Some(existing) = existing else { return self.check_room_for_resource(team) };
-        let is_explicitly_defined = existing.instance.is_none();
+        let is_explicitly_defined = existing.origin.instance.is_none();
         if is_explicitly_defined {
             return Err(CommandError::ResourceExists);
         }
         // An override replaces its instance, so the total does not grow. Only a new owner needs room in its
         // quota.
-        if existing.created_by != team {
+        if existing.origin.created_by != team {
             self.check_resource_quota(team)?;
         }
         Ok(())
@@ -149,9 +156,9 @@ impl Limiter {
         old: &ResourceState,
         new: &ResourceState,
     ) -> Result<(), CommandError> {
-        let copies = 1 + self.templates.instances_of(name);
-        let before = CounterMemory { bytes: old.counter_memory().bytes * copies, team: None };
-        let after = CounterMemory { bytes: new.counter_memory().bytes * copies, team: None };
+        let copies = 1 + self.catalog.templates.instances_of(name);
+        let before = CounterMemory { bytes: old.limits.counter_memory().bytes * copies, team: None };
+        let after = CounterMemory { bytes: new.limits.counter_memory().bytes * copies, team: None };
         if self.counter_bytes.would_exceed_max(before, after) {
             return Err(COUNTER_MEMORY_FULL);
         }
@@ -159,7 +166,7 @@ impl Limiter {
     }
 
     /// Checks that the cluster and the team's share have room for another resource.
-    pub(crate) fn check_room_for_resource(&self, team: Option<TokenId>) -> Result<(), CommandError> {
+    pub(super) fn check_room_for_resource(&self, team: Option<TokenId>) -> Result<(), CommandError> {
         if self.resources.len() >= MAX_RESOURCES {
             return Err(CommandError::TooManyResources { max: MAX_RESOURCES as u64 });
         }
@@ -168,7 +175,7 @@ impl Limiter {
 
     fn check_resource_quota(&self, team: Option<TokenId>) -> Result<(), CommandError> {
         let share = self.share(team, MAX_RESOURCES as u64);
-        if team.is_some_and(|team| self.created.weight(team) >= share) {
+        if team.is_some_and(|team| self.catalog.created.weight(team) >= share) {
             Err(CommandError::TokenQuotaExceeded { of: TokenQuota::Resources, max: share })
         } else {
             Ok(())
@@ -177,12 +184,30 @@ impl Limiter {
 
     /// The outcome of a command that has changed the resource `name`.
     pub(crate) fn stored_outcome(&self, name: &ResourceName) -> CommandResult {
-        self.resource(self.now, name).map(CommandOutcome::Stored).ok_or(CommandError::ResourceNotFound)
+        self.stored_resource(name).map(CommandOutcome::Stored)
+    }
+
+    pub(crate) fn stored_resource(&self, name: &ResourceName) -> Result<StoredResource, CommandError> {
+        let state = self.up_to_date_state(name).ok_or(CommandError::ResourceNotFound)?;
+        Ok(self.describe_resource(&state, self.now.cluster))
+    }
+
+    /// Describes a resource for the API. For a template, this includes the number of its instances.
+    pub(crate) fn describe_resource(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
+        StoredResource {
+            template: state.origin.template().cloned(),
+            instances: self.catalog.templates.instances_of(&state.definition().name),
+            ..state.health.describe(&state.limits, now)
+        }
+    }
+
+    pub(crate) fn definition(&self, name: &ResourceName) -> Option<&Resource> {
+        self.resources.get(name).map(|state| state.definition())
     }
 
     /// Stores a resource with a new definition. If it is a template, its instances follow.
     fn store_definition(&mut self, state: ResourceState) {
-        let name = state.effective.name.clone();
+        let name = state.definition().name.clone();
         if name.is_template() {
             self.queue_template_change(&name, TemplateEvent::Defined(Shared::new(state.clone())));
         }
@@ -200,20 +225,11 @@ impl Limiter {
 
     /// Removes a resource with its permits and cached results. Takes time proportional to the number of its
     /// permits.
-    pub(crate) fn remove_resource(&mut self, name: &ResourceName) {
+    pub(super) fn remove_resource(&mut self, name: &ResourceName) {
         let Some(state) = self.resources.remove(name) else { return };
         self.remove_from_indexes(&state);
-        forget_results(&mut self.result_ends, name, &state);
-        self.invalidations.unwatch(name);
-        // A permit is either leased or settleable.
-        let leased = state.leased.iter().map(|(id, ())| *id);
-        for id in leased.chain(state.settleable.iter().map(|(id, _)| *id)) {
-            let permit = self.permits.remove(id);
-            if permit.is_some_and(|permit| permit.request_id.is_some()) {
-                // A retry of the request must not get this permit as a usable grant.
-                self.request_ids.end(id);
-            }
-        }
+        self.results.remove_resource(name, &state.coalesced);
+        self.permits.remove_all(&state.permits);
     }
 
     /// Builds the indexes for resources that were decoded or restored.
@@ -225,21 +241,21 @@ impl Limiter {
     }
 
     fn add_to_indexes(&mut self, state: &ResourceState) {
-        self.counter_bytes.change(CounterMemory::default(), state.counter_memory());
+        self.counter_bytes.change(CounterMemory::default(), state.limits.counter_memory());
         // Count one resource against its creator's quota.
-        self.created.add(state.created_by, state.effective.name.clone(), 1);
-        self.templates.add(state);
-        let is_explicitly_defined = state.instance.is_none();
+        self.catalog.created.add(state.origin.created_by, state.definition().name.clone(), 1);
+        self.catalog.templates.add(state);
+        let is_explicitly_defined = state.origin.instance.is_none();
         if is_explicitly_defined {
-            self.defined.insert(state.effective.name.clone(), ());
+            self.catalog.defined.insert(state.definition().name.clone(), ());
         }
     }
 
     fn remove_from_indexes(&mut self, state: &ResourceState) {
-        self.counter_bytes.change(state.counter_memory(), CounterMemory::default());
-        self.created.remove(state.created_by, &state.effective.name);
-        self.templates.remove(state);
-        self.defined.remove(&state.effective.name);
+        self.counter_bytes.change(state.limits.counter_memory(), CounterMemory::default());
+        self.catalog.created.remove(state.origin.created_by, &state.definition().name);
+        self.catalog.templates.remove(state);
+        self.catalog.defined.remove(&state.definition().name);
     }
 }
 

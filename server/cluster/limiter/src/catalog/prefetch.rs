@@ -67,21 +67,18 @@ impl Resources {
 
 /// Loads the fields of the state itself. `black_box` keeps the compiler from removing the unused reads.
 fn read_state(state: &ResourceState) {
-    black_box((state.generation, state.ignore_reports_until, state.leased.len(), state.settleable.len()));
-    black_box((state.written_if_tightened.is_some(), state.memory_charged_to));
-    for limit in &state.limits {
-        black_box((limit.id, limit.shares.len()));
-    }
+    state.limits.prefetch();
+    black_box(state.permits.is_empty());
 }
 
 /// Loads the data that the state points to: the definition, the vendor's health and the counters.
 fn read_definition_and_counters(state: &ResourceState) {
-    let definition = &state.effective;
+    let definition = state.definition();
     black_box((definition.settle_within, definition.keys.len(), definition.operation_costs.len()));
     black_box((definition.budgets.len(), definition.known_operations.others));
     let whole_resource = Label::default();
-    black_box(state.conditions.is_paced(&whole_resource));
-    for limit in &state.limits {
+    state.health.prefetch();
+    for limit in state.limits.states() {
         if let Counters::Rate(counters) = &limit.counters {
             black_box(counters.get(&whole_resource).map(discriminant));
         }
@@ -91,19 +88,19 @@ fn read_definition_and_counters(state: &ResourceState) {
 /// Loads the data that the definition points to: the resource's name, and the limits with their names.
 fn read_name_and_limits(state: &ResourceState) {
     read_name(state);
-    for limit in &state.effective.limits {
+    for limit in &state.definition().limits {
         black_box((limit.shadow, limit.kind.amount(), limit.operations.len()));
         read_text(limit.name.as_str());
     }
 }
 
 fn read_name(state: &ResourceState) {
-    read_text(state.effective.name.as_str());
+    read_text(state.definition().name.as_str());
 }
 
 /// Loads the table of the permits whose cost a release can still correct.
 fn read_settleable(state: &ResourceState) {
-    state.settleable.prefetch();
+    state.permits.prefetch();
 }
 
 /// Reads both ends, because a text may span two cache lines.

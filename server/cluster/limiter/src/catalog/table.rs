@@ -2,7 +2,7 @@
 //!
 //! With many resources, consecutive requests rarely use the same one, and a tree lookup by name would miss
 //! the CPU cache at every level. So states are stored in buckets by the hash of their name
-//! ([`super::collections::linear_hashing`]). Iteration and encoding follow a separate sorted set of names, so
+//! ([`crate::collections::linear_hashing`]). Iteration and encoding follow a separate sorted set of names, so
 //! hashes never affect the output.
 //!
 //! Each bucket is sorted by hash and name. Even if an attacker makes all names fall into one bucket, a lookup
@@ -63,7 +63,7 @@ impl Resources {
     /// Guesses the state of each named resource from the hash of its name, for prefetching. It does not
     /// compare the names, because reading them would cause the cache misses that prefetching is meant to
     /// avoid.
-    pub(crate) fn likely_states(&self, names: &[&ResourceName]) -> SmallVec<&ResourceState, READ_AHEAD> {
+    pub(super) fn likely_states(&self, names: &[&ResourceName]) -> SmallVec<&ResourceState, READ_AHEAD> {
         let mut buckets = SmallVec::<_, READ_AHEAD>::new();
         for name in names {
             let hash = hash(name);
@@ -108,8 +108,8 @@ impl Resources {
     }
 
     /// Adds a resource, or replaces and returns the one of that name.
-    pub(crate) fn insert(&mut self, state: Shared<ResourceState>) -> Option<Shared<ResourceState>> {
-        let name = state.effective.name.clone();
+    pub(super) fn insert(&mut self, state: Shared<ResourceState>) -> Option<Shared<ResourceState>> {
+        let name = state.definition().name.clone();
         let hash = hash(&name);
         if self.len() >= self.buckets.len() * BUCKET_MEAN {
             self.add_bucket();
@@ -127,7 +127,7 @@ impl Resources {
         }
     }
 
-    pub(crate) fn remove(&mut self, name: &ResourceName) -> Option<Shared<ResourceState>> {
+    pub(super) fn remove(&mut self, name: &ResourceName) -> Option<Shared<ResourceState>> {
         let ResourcePosition { bucket, at } = self.find(name)?;
         self.names.remove(name);
         Some(Arc::make_mut(&mut self.buckets[bucket]).remove(at).1)
@@ -157,7 +157,7 @@ impl Resources {
     fn search(&self, hash: u64, name: &ResourceName) -> Option<Result<ResourcePosition, ResourcePosition>> {
         let bucket = bucket_of(hash, self.buckets.len())?;
         let compare = |(other, state): &(u64, Shared<ResourceState>)| {
-            other.cmp(&hash).then_with(|| state.effective.name.cmp(name))
+            other.cmp(&hash).then_with(|| state.definition().name.cmp(name))
         };
         let found = self.buckets[bucket].binary_search_by(compare);
         Some(found.map(|at| ResourcePosition { bucket, at }).map_err(|at| ResourcePosition { bucket, at }))
@@ -175,6 +175,13 @@ impl Resources {
             bucket.extend(Arc::make_mut(&mut self.buckets[split]).extract_if(.., must_move));
         }
         self.buckets.push(Arc::new(bucket));
+    }
+
+    /// A table with only this resource, on which commands can be tried out.
+    pub(crate) fn of(state: ResourceState) -> Resources {
+        let mut resources = Resources::default();
+        resources.insert(Shared::new(state));
+        resources
     }
 }
 
@@ -197,7 +204,7 @@ impl<C> Encode<C> for Resources {
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.map(self.len() as u64)?;
         for state in self.iter() {
-            state.effective.name.encode(e, ctx)?;
+            state.definition().name.encode(e, ctx)?;
             state.encode(e, ctx)?;
         }
         Ok(())
@@ -211,7 +218,7 @@ impl<'b, C> Decode<'b, C> for Resources {
         for _ in 0..d.map()?.ok_or_else(|| malformed("a map without its length"))? {
             let name = ResourceName::decode(d, ctx)?;
             let state = Shared::<ResourceState>::decode(d, ctx)?;
-            if state.effective.name != name {
+            if state.definition().name != name {
                 return Err(malformed("a resource under the name of another"));
             }
             resources.insert(state);
@@ -227,7 +234,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::resource::tests::unlimited;
+    use crate::{
+        limits::Limits,
+        model::{Resource, Stamp},
+    };
 
     // The kinds of random change. Any other number inserts a resource.
     const REMOVE: u8 = 0;
@@ -238,9 +248,8 @@ mod tests {
     }
 
     fn state(number: u16, generation: u64) -> Shared<ResourceState> {
-        let mut state = unlimited(name(number));
-        state.generation = generation;
-        Shared::new(state)
+        let limits = Limits::new(Resource::new(name(number), vec![]), generation, Stamp::default());
+        Shared::new(ResourceState::new(limits))
     }
 
     proptest! {
@@ -262,12 +271,12 @@ mod tests {
                 let name = name(number);
                 match change {
                     REMOVE => {
-                        let removed = resources.remove(&name).map(|state| state.generation);
+                        let removed = resources.remove(&name).map(|state| state.limits.generation());
                         prop_assert_eq!(removed, model.remove(&name));
                     }
                     UPDATE => {
-                        if let Some(state) = resources.get_mut(&name) {
-                            state.generation = generation;
+                        if let Some(stored) = resources.get_mut(&name) {
+                            stored.clone_from(&state(number, generation));
                             model.insert(name.clone(), generation);
                         }
                     }
@@ -276,18 +285,18 @@ mod tests {
                         model.insert(name.clone(), generation);
                     }
                 }
-                prop_assert_eq!(resources.get(&name).map(|state| state.generation), model.get(&name).copied());
+                prop_assert_eq!(resources.get(&name).map(|state| state.limits.generation()), model.get(&name).copied());
             }
             for (resources, model) in [(resources, model), copy] {
                 prop_assert_eq!(resources.len(), model.len());
-                let all = resources.iter().map(|state| (&state.effective.name, &state.generation));
-                prop_assert!(all.eq(model.iter()));
+                let all = resources.iter().map(|state| (state.definition().name.clone(), state.limits.generation()));
+                prop_assert!(all.eq(model.clone()));
                 let cursor = name(2);
                 let after = (Bound::Excluded(name(2)), Bound::Unbounded);
                 prop_assert!(resources.names_after(Some(&cursor)).eq(model.range(after).map(|(name, _)| name)));
                 // Prefetching has no result. It only must not panic, even for a name that may be missing.
                 resources.prefetch(model.keys().take(READ_AHEAD).chain([&cursor]));
-                let states = resources.iter().map(|state| (state.effective.name.clone(), state));
+                let states = resources.iter().map(|state| (state.definition().name.clone(), state));
                 let bytes = minicbor::to_vec(&resources).unwrap();
                 prop_assert_eq!(&bytes, &minicbor::to_vec(states.collect::<BTreeMap<_, _>>()).unwrap());
                 prop_assert_eq!(minicbor::decode::<Resources>(&bytes).unwrap(), resources.clone());
@@ -318,7 +327,7 @@ mod tests {
                 .search(same_hash, &name(number))
                 .expect("there is a bucket")
                 .expect("the name is stored");
-            assert_eq!(resources.at(position).generation, u64::from(number));
+            assert_eq!(resources.at(position).limits.generation(), u64::from(number));
         }
     }
 }

@@ -3,31 +3,18 @@
 
 use crate::{
     Limiter,
-    model::{
-        CommandError, CommandOutcome, CommandResult, LogVersion, Nanos, Token, TokenId, TokenName, Tokens,
-    },
+    model::{CommandError, CommandOutcome, CommandResult, LogVersion, Nanos, Token, TokenId, TokenName},
 };
 
 impl Limiter {
-    /// The tokens of the cluster.
-    pub fn tokens(&self) -> &Tokens {
-        &self.tokens
-    }
-
-    /// How much a team may use of a cluster-wide capacity, such as leases, whose total is `total`. A
-    /// caller without a token may use all of it.
-    pub fn share(&self, team: Option<TokenId>, total: u64) -> u64 {
-        team.and_then(|team| self.tokens.newest_of(team)).map_or(total, |token| token.share_of(total))
-    }
-
     /// Creates a token. An expired token gives up its name and its room in the table. Otherwise it stays for
     /// a week, so that alerts can name the service that still presents it.
     pub(crate) fn create_token(&mut self, token: &Token) -> CommandResult {
         let may_keep =
-            self.log_version >= LogVersion::EXPIRED_TOKENS_STAY && self.tokens.count() < Token::MAX;
+            self.log_version >= LogVersion::EXPIRED_TOKENS_STAY && self.catalog.tokens.count() < Token::MAX;
         let week_ago = self.now.before(Nanos::from_secs(7 * 86_400)).wall;
         let mut ended = Vec::new();
-        for (id, other) in self.tokens.iter() {
+        for (id, other) in self.catalog.tokens.iter() {
             let collides = other.name == token.name || other.proof == token.proof;
             if other.has_ended(if may_keep && !collides { week_ago } else { self.now.wall }) {
                 ended.push(id);
@@ -35,25 +22,31 @@ impl Limiter {
                 return Err(CommandError::TokenExists);
             }
         }
-        if self.tokens.count() - ended.len() >= Token::MAX {
+        if self.catalog.tokens.count() - ended.len() >= Token::MAX {
             return Err(CommandError::TooManyTokens { max: Token::MAX as u64 });
         }
 
         for id in ended {
-            self.tokens.remove(id);
+            self.catalog.tokens.remove(id);
         }
-        Ok(CommandOutcome::TokenCreated(self.tokens.insert(token.clone())))
+        Ok(CommandOutcome::TokenCreated(self.catalog.tokens.insert(token.clone())))
     }
 
     pub(crate) fn revoke_token(&mut self, name: &TokenName) -> CommandResult {
-        let id = self.tokens.named(name).ok_or(CommandError::TokenNotFound)?;
-        self.tokens.remove(id);
+        let id = self.catalog.tokens.named(name).ok_or(CommandError::TokenNotFound)?;
+        self.catalog.tokens.remove(id);
         Ok(CommandOutcome::TokenRevoked)
     }
 
     pub(crate) fn set_tokens_required(&mut self, are_required: bool) -> CommandOutcome {
-        self.tokens.set_required(are_required);
+        self.catalog.tokens.set_required(are_required);
         CommandOutcome::TokensRequired(are_required)
+    }
+
+    /// How much a team may use of a cluster-wide capacity, such as leases, whose total is `total`. A
+    /// caller without a token may use all of it.
+    pub fn share(&self, team: Option<TokenId>, total: u64) -> u64 {
+        team.and_then(|team| self.catalog.tokens.newest_of(team)).map_or(total, |token| token.share_of(total))
     }
 }
 

@@ -75,6 +75,10 @@ impl<K, V> CowMap<K, V> {
         CowMap { first: Some(Arc::new(Chunk::with_capacity(CHUNK_MAX))), ..CowMap::new() }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len
     }

@@ -1,7 +1,7 @@
 //! Linear hashing (Litwin, 1980, "Linear hashing: a new tool for file and table addressing"). A table grows
 //! by one bucket at a time, so no insertion has to rehash the whole table.
 //!
-//! `resources/mod.rs` and `hash_index.rs` use it.
+//! `catalog/table.rs` and `hash_index.rs` use it.
 
 /// Maps a hash to one of `buckets` buckets. It takes as many low bits as are needed to number the buckets, or
 /// one bit less if that bucket does not exist yet. Returns `None` if there are no buckets.

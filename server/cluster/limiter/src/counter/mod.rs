@@ -17,6 +17,9 @@
 //!   2^55 ns. So an amount times a period is below 2^95, cluster time times an amount is below 2^104, and 128
 //!   bits hold sums of millions of such products. Only the debt of an overdrawn counter has no bound of its
 //!   own. It saturates at 2^128, which the fastest refill would take ten billion years to repay.
+//!
+//! A new kind of limit needs its own file here, and a variant of [`RateCounter`]. The compiler then names the
+//! matches to extend: most are in this folder, and two files of `query` predict the kind's waits.
 
 use crate::model::{FixedWindow, LimitKind, LogVersion, Nanos, SlidingWindow};
 
@@ -32,6 +35,7 @@ mod others;
 mod rate;
 mod scale;
 mod share;
+mod size;
 mod slab;
 mod sliding_window;
 mod slots;
@@ -43,6 +47,7 @@ pub use debit::Debit;
 pub use rate::RateCounter;
 pub use share::ReserveDebit;
 pub(crate) use share::{aligned_with_limit, parts_per_unit, share_parts};
+pub(crate) use size::counter_bytes;
 pub use slots::{SlotHolder, Slots};
 pub(crate) use wall_step::WallStep;
 

@@ -5,7 +5,7 @@
 //! would have had without the debit, so it cannot give back our own use.
 //!
 //! For example, if the vendor reports 30 fewer remaining calls than we count, that debit is 30.
-//! `apply/feedback/use_by_others.rs` decides when it grows or shrinks.
+//! `limits/vendor/probes.rs` decides when it grows or shrinks.
 
 use super::{CounterParams, Debit, RateCounter, kind::WindowParams, parts_per_unit};
 use crate::model::{LimitKind, Nanos, Stamp};

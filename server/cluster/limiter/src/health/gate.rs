@@ -12,7 +12,7 @@ pub(crate) enum Gate {
 }
 
 impl Gate {
-    pub(crate) fn paused(key: Label, pause: Pause) -> Gate {
+    pub(super) fn paused(key: Label, pause: Pause) -> Gate {
         let opens_in = pause.left;
         Gate::Shut { reason: DenialReason::Paused { key, pause: Box::new(pause), calls: None }, opens_in }
     }

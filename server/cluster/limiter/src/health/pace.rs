@@ -1,7 +1,7 @@
 //! A *pace* is a temporary rate limit that rises linearly to the full rate, and then ends.
 //!
 //! It has two uses. After a pause it is the *ramp*, which grants the waiting requests gradually instead of
-//! all at once. A ramp applies to a key, or to one limit that the vendor had blocked (`vendor_reported.rs`).
+//! all at once. A ramp applies to a key, or to one limit that the vendor had blocked (`limits/vendor/reported.rs`).
 //! After the vendor has throttled calls, log versions before 6 also use a pace to slow down, which may stay
 //! flat before it rises (`replay/health/pace.rs`).
 //!
@@ -18,37 +18,37 @@ use minicbor::{Decode, Encode};
 use crate::model::{ClusterTime, NANOS_PER_SECOND, Nanos, PaceCause, PaceStatus};
 
 /// Rates and amounts are stored in millionths of a unit.
-pub(crate) const MICROS: u64 = 1_000_000;
+pub(super) const MICROS: u64 = 1_000_000;
 
 const UNUSED_ALLOWANCE_LASTS: Nanos = Nanos::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Pace {
     #[n(0)]
-    pub(crate) began: ClusterTime,
+    pub(super) began: ClusterTime,
     /// The initial rate.
     #[n(1)]
-    pub(crate) from: u64,
+    pub(super) from: u64,
     /// The normal, unreduced rate.
     #[n(2)]
-    pub(crate) full: u64,
+    pub(super) full: u64,
     /// How long the rate takes to rise from `from` to `full`.
     #[n(3)]
-    pub(crate) duration: Nanos,
+    pub(super) duration: Nanos,
     /// How much of the pace's allowance is gone: it was either granted, or expired because it was not used
     /// within a second.
     #[n(4)]
-    pub(crate) spent: u128,
+    pub(super) spent: u128,
     /// Why the rate was reduced, for status output. `None` in state from a version that did not record this.
     #[n(5)]
-    pub(crate) cause: Option<PaceCause>,
+    pub(super) cause: Option<PaceCause>,
     /// How long the rate stays at its initial value, `from`, before it rises.
     #[cbor(n(6), default, skip_if = "is_zero")]
-    pub(crate) flat_for: Nanos,
+    pub(super) flat_for: Nanos,
     /// Set if the pace raises its rate to find out how much the vendor accepts. Only log version 5 creates
     /// such paces.
     #[n(7)]
-    pub(crate) probing: Option<Probing>,
+    pub(super) probing: Option<Probing>,
 }
 
 impl Pace {
@@ -67,7 +67,7 @@ impl Pace {
         }
     }
 
-    pub(crate) fn because(self, cause: PaceCause) -> Pace {
+    pub(super) fn because(self, cause: PaceCause) -> Pace {
         Pace { cause: Some(cause), ..self }
     }
 
@@ -75,7 +75,7 @@ impl Pace {
     /// pace starts after `until` anyway.
     ///
     /// If more was granted than the rate allowed, that excess keeps shrinking while the pace is frozen.
-    pub(crate) fn postpone(&mut self, until: ClusterTime, now: ClusterTime) {
+    pub(super) fn postpone(&mut self, until: ClusterTime, now: ClusterTime) {
         if self.began >= until {
             return;
         }
@@ -104,7 +104,7 @@ impl Pace {
         self.cause
     }
 
-    pub(crate) fn full_rate(&self) -> u64 {
+    pub(super) fn full_rate(&self) -> u64 {
         self.full
     }
 

@@ -10,7 +10,7 @@ use crate::model::{
 
 /// The bounds of [`Rates::window`], and its default if no limit has a period.
 const WINDOW_MIN: Nanos = Nanos::from_secs(1);
-pub(crate) const WINDOW_MAX: Nanos = Nanos::from_secs(60);
+pub(super) const WINDOW_MAX: Nanos = Nanos::from_secs(60);
 const WINDOW_DEFAULT: Nanos = Nanos::from_secs(10);
 
 /// The settings and rates from which a pace is computed.
@@ -60,7 +60,7 @@ impl<'a> Rates<'a> {
 /// How long the gradual rise to the full rate lasts after a pause: at most half as long as the pause. The
 /// rise averages about half the full rate, so it costs at most a quarter of the throughput that the pause
 /// itself cost.
-pub(crate) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVersion) -> Nanos {
+pub(super) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVersion) -> Nanos {
     // Before log version 4, the rise took the full configured time even after a short pause.
     if version >= LogVersion::SLOWDOWN_TO_ACCEPTED_RATE {
         rules.ramp.min(Nanos(pause.0 / 2))
@@ -77,7 +77,7 @@ pub(crate) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVer
 /// higher, at the rate needed to grant the limit's whole amount during the rise. This matters for slow
 /// limits: 1,000 a day is one call in 86 s, so the rise would be over before the second call, and all
 /// remaining calls would then be granted at once.
-pub(crate) fn ramp_of(
+pub(super) fn ramp_of(
     kind: &LimitKind,
     rules: &FeedbackRules,
     version: LogVersion,
@@ -114,7 +114,7 @@ pub(crate) fn share(rate: u64, percent: u32) -> u64 {
 }
 
 /// The time in which `rate` grants `cost`.
-pub(crate) fn time_for(cost: u64, rate: u64) -> Nanos {
+pub(super) fn time_for(cost: u64, rate: u64) -> Nanos {
     let scaled = u128::from(cost) * u128::from(MICROS) * u128::from(NANOS_PER_SECOND);
     Nanos(u64::try_from(scaled / u128::from(rate.max(1))).unwrap_or(u64::MAX))
 }

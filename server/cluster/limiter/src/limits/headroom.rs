@@ -6,11 +6,8 @@
 //! show them. Other limits are the same for all keys. If no such limit is enforced, the shadow limits decide,
 //! so that they see the keys that they would choose when enforced.
 
-use super::{evaluate::available, request::Demand};
-use crate::{
-    model::{Limit, LogVersion, Scope, Stamp},
-    resource::ResourceState,
-};
+use super::{Limits, request::Demand};
+use crate::model::{Limit, LogVersion, Scope, Stamp};
 
 /// The fraction of a limit that is available.
 #[derive(Clone, Copy, Debug)]
@@ -24,36 +21,31 @@ impl Headroom {
     const FULL: Headroom = Headroom { available: 1, amount: 1 };
 
     /// The smallest available fraction among the per-key limits of the key for which `demands` were computed.
-    pub(crate) fn of(
-        state: &ResourceState,
-        demands: &[Demand],
-        log_version: LogVersion,
-        now: Stamp,
-    ) -> Headroom {
-        let mut least = Headroom::least_among(state, demands, |limit| !limit.shadow, now);
+    pub(crate) fn of(limits: &Limits, demands: &[Demand], log_version: LogVersion, now: Stamp) -> Headroom {
+        let mut least = Headroom::least_among(limits, demands, |limit| !limit.shadow, now);
         if least.is_none() && log_version >= LogVersion::SHADOW_PREDICTS_ENFORCING {
-            least = Headroom::least_among(state, demands, Limit::is_on_trial, now);
+            least = Headroom::least_among(limits, demands, Limit::is_on_trial, now);
         }
         least.unwrap_or(Headroom::FULL)
     }
 
     fn least_among(
-        state: &ResourceState,
+        limits: &Limits,
         demands: &[Demand],
         is_selected: fn(&Limit) -> bool,
         now: Stamp,
     ) -> Option<Headroom> {
         let mut least = None;
         for demand in demands {
-            let limit = &state.effective.limits[demand.limit];
+            let limit = &limits.effective.limits[demand.limit];
             if limit.scope != Scope::Key || !is_selected(limit) {
                 continue;
             }
             // Room that is too small for the request counts as none, and so does an overdrawn counter.
             let available =
-                if demand.fits { available(state, demand, now).max(0).cast_unsigned() } else { 0 };
+                if demand.fits { limits.available(demand, now).max(0).cast_unsigned() } else { 0 };
             let share =
-                Headroom { available, amount: state.amount(demand.limit, &demand.scope_value, now.cluster) };
+                Headroom { available, amount: limits.amount(demand.limit, &demand.scope_value, now.cluster) };
             let least = least.get_or_insert(Headroom::FULL);
             if least.exceeds(share) {
                 *least = share;

@@ -1,29 +1,21 @@
-//! Decides whether an idle instance can be removed to save memory.
-//!
-//! The next request would create the instance again, so removing it is safe only if a new instance would
-//! behave in the same way.
+//! Decides whether limits behave like new ones, so that an idle instance of a template can be removed.
 
 use super::{
+    Limits,
     limit::{Counters, LimitState},
     scoped::Scoped,
 };
 use crate::{
     counter::{CounterParams, RateCounter},
-    model::{ClusterTime, Nanos, Stamp, session},
-    resource::ResourceState,
+    model::{ClusterTime, Nanos, Stamp},
 };
 
-impl ResourceState {
-    /// Whether the resource has permits that can still be renewed or released.
-    pub(crate) fn has_permits(&self) -> bool {
-        self.leased.len() > 0 || self.settleable.len() > 0
-    }
-
+impl Limits {
     /// A lower bound on the time until no counter holds any past call. Zero only if all counters already
     /// equal new counters.
     pub(crate) fn in_use_for(&self, now: Stamp) -> Nanos {
         let mut longest = Nanos::ZERO;
-        for (index, limit) in self.limits.iter().enumerate() {
+        for (index, limit) in self.states.iter().enumerate() {
             longest = longest.max(limit_in_use_for(limit, self.counter_params(index), now));
         }
 
@@ -34,42 +26,18 @@ impl ResourceState {
         longest
     }
 
-    /// Whether this instance has no counted calls, permits, shared results, pauses of its own or vendor
-    /// feedback left.
-    ///
-    /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance
-    /// would copy that debit.
-    pub(crate) fn equals_new_instance(&self, template: &ResourceState, now: Stamp) -> bool {
+    /// Whether no counter holds a past call, and the vendor's responses no longer lower or block any limit.
+    pub(crate) fn are_idle(&self, now: Stamp) -> bool {
         self.in_use_for(now).is_zero()
-            && self.has_forgotten_feedback(now.cluster)
-            && !self.has_permits()
-            // A new instance would not know that its calls can outlast a dead worker.
-            && !self.durations.has_call_of_day_above(session::FREE_AFTER, now.cluster)
-            && self.coalesced.is_empty()
-            && template.in_use_for(now).is_zero()
-            && self.has_only_inherited_pauses(template, now.cluster)
-    }
-
-    /// Whether the pauses and key states in force are those with which a new instance would begin.
-    fn has_only_inherited_pauses(&self, template: &ResourceState, now: ClusterTime) -> bool {
-        self.availability.in_force(now) == template.availability.of_instance().in_force(now)
-    }
-
-    /// Whether all effects of the vendor's earlier responses have ended: blocks, tightened limits, open
-    /// circuits and reduced rates.
-    fn has_forgotten_feedback(&self, now: ClusterTime) -> bool {
-        self.limits.iter().all(|limit| has_recovered(limit, now))
-            && !self.has_tightened_limits()
-            && self.conditions.are_forgotten(&self.effective, now)
-            && self.legacy_refused.are_forgotten(self.effective.feedback.pace_recovery, now)
-            && self.restrictions.are_over(now)
-            && self.widest_tolerance(None, now).is_none()
+            && self.states.iter().all(|limit| has_recovered(limit, now.cluster))
+            && self.written_if_tightened.is_none()
+            && self.widest_tolerance(None, now.cluster).is_none()
     }
 }
 
 /// Whether the vendor's earlier responses no longer block the limit or reduce its slots.
 fn has_recovered(limit: &LimitState, now: ClusterTime) -> bool {
-    let has_all_slots = limit.restricted_slots.in_force(now).next().is_none();
+    let has_all_slots = limit.reduced_slots.in_force(now).next().is_none();
     has_all_slots && limit.reported.is_forgotten(now) && limit.legacy_reduced_slots.are_forgotten(now)
 }
 

@@ -5,8 +5,9 @@
 use minicbor::{Decode, Encode};
 
 use super::{
+    Limits,
     budgets::share::{ByConsumer, DividedLimit, Share, ShareId},
-    reduced_slots::RestrictedSlots,
+    reduced_slots::SlotReductions,
     replay::usable_slots::UsableSlots,
     scoped::Scoped,
     vendor::{reported::VendorReported, use_by_others::UseByOthers},
@@ -15,10 +16,8 @@ use crate::{
     collections::LazyDefault,
     counter::{CounterParams, RateCounter, Slots},
     model::{
-        ClusterTime, Concurrency, Label, Limit, LimitKind, PermitId, Resource, Scope, ShadowCalls, Stamp,
+        ClusterTime, Concurrency, Label, Limit, LimitKind, LimitName, Resource, Scope, ShadowCalls, Stamp,
     },
-    permits::PermitSlot,
-    resource::ResourceState,
 };
 
 /// Identifies a limit's state within its resource, and is never reused. A limit that is removed and added
@@ -55,15 +54,15 @@ pub(crate) struct LimitState {
     #[n(9)]
     pub shadow_calls: Option<Box<ShadowCalls>>,
     /// The reduced slots under log version 5, kept for replaying its entries. Later versions use
-    /// `restricted_slots`.
+    /// `reduced_slots`.
     #[cbor(n(6), default, skip_if = "UsableSlots::is_empty")]
     pub legacy_reduced_slots: LazyDefault<UsableSlots>,
     /// For a rate limit: the part of each counter's use that is by callers outside Tollgate.
     #[cbor(n(7), default, skip_if = "UseByOthers::is_empty")]
     pub by_others: LazyDefault<UseByOthers>,
     /// For a concurrency limit: the counters at which fewer slots are usable than the definition allows.
-    #[cbor(n(8), default, skip_if = "RestrictedSlots::is_empty")]
-    pub restricted_slots: LazyDefault<RestrictedSlots>,
+    #[cbor(n(8), default, skip_if = "SlotReductions::is_empty")]
+    pub reduced_slots: LazyDefault<SlotReductions>,
 }
 
 /// The counters of a limit. Their kind matches its definition.
@@ -99,8 +98,8 @@ impl LimitState {
     }
 
     /// The reduction of this counter's slots, if throttling has caused one.
-    pub(crate) fn slot_reduction(&self, scope_value: &Label, now: ClusterTime) -> Option<SlotReduction> {
-        if let Some(counter) = self.restricted_slots.get(scope_value, now) {
+    pub(super) fn slot_reduction(&self, scope_value: &Label, now: ClusterTime) -> Option<SlotReduction> {
+        if let Some(counter) = self.reduced_slots.get(scope_value, now) {
             return Some(SlotReduction { usable: counter.reduced.slots.max(1), until: counter.until });
         }
         // Log version 5 stores its reductions in another table.
@@ -119,12 +118,12 @@ impl LimitState {
     }
 }
 
-impl ResourceState {
+impl Limits {
     /// The effective capacity, amount or number of slots of one counter.
     pub(crate) fn amount(&self, limit_index: usize, scope_value: &Label, now: ClusterTime) -> u64 {
         match &self.effective.limits[limit_index].kind {
             LimitKind::Concurrency(defined) => {
-                self.limits[limit_index].usable_concurrency(defined, scope_value, now).slots.into()
+                self.states[limit_index].usable_concurrency(defined, scope_value, now).slots.into()
             }
             rate => rate.amount(),
         }
@@ -138,7 +137,7 @@ impl ResourceState {
     /// Whether each limit's counters match its definition. A corrupt snapshot could violate this.
     pub(crate) fn is_consistent(&self) -> bool {
         let limits = &self.effective.limits;
-        if limits.len() != self.limits.len() {
+        if limits.len() != self.states.len() {
             return false;
         }
         if let Some(written) = &self.written_if_tightened
@@ -146,61 +145,18 @@ impl ResourceState {
         {
             return false;
         }
-        limits.iter().zip(&self.limits).all(|(limit, state)| state.is_consistent(&self.effective, limit))
+        limits.iter().zip(&self.states).all(|(limit, state)| state.is_consistent(&self.effective, limit))
     }
 
     /// The position of the limit with that id; `None` if a change has removed it.
     pub(crate) fn position(&self, id: LimitId) -> Option<usize> {
-        self.limits.iter().position(|limit| limit.id == id)
-    }
-
-    /// Applies `change` to a slot that a permit holds. If the permit also holds a matching slot in its
-    /// budget's share of the limit, applies `change` to that slot too.
-    pub(crate) fn change_slots(&mut self, slot: &PermitSlot, change: impl Fn(&mut Slots, u32)) {
-        let Some(limit) = self.limits.iter_mut().find(|limit| limit.id == slot.limit) else { return };
-        if let Counters::Slots(slots) = &mut limit.counters
-            && let Some(slots) = slots.get_mut(&slot.scope_value)
-        {
-            change(slots, slot.index);
-        }
-        let Some(share_slot) = slot.share else { return };
-        let share = limit.shares.iter_mut().find(|share| share.id == share_slot.share);
-        if let Some(slots) = share.and_then(|share| share.slots_mut(&slot.scope_value)) {
-            change(slots, share_slot.index);
-        }
-    }
-
-    /// Takes a new slot of the limit, and of the budget's share, where the permit has lost the slot that
-    /// `slot` names. Does not check for room.
-    pub(crate) fn replace_lost_slots(
-        &mut self,
-        id: PermitId,
-        slot: &mut PermitSlot,
-        granted_at: ClusterTime,
-        reclaim_at: ClusterTime,
-    ) {
-        let Some(limit_index) = self.position(slot.limit) else { return };
-        let Some(concurrency) = self.effective.limits[limit_index].kind.concurrency() else { return };
-        let LimitState { counters: Counters::Slots(counters), shares, .. } = &mut self.limits[limit_index]
-        else {
-            return;
-        };
-        let slots = counters.get_or_insert(&slot.scope_value, Slots::default);
-        if !slots.is_held_by(slot.index, id) {
-            slot.index = slots.hold(concurrency, id, granted_at, reclaim_at);
-        }
-        if let Some(share_slot) = slot.share
-            && let Some(share) = shares.iter_mut().find(|share| share.id == share_slot.share)
-            && !share.slots_mut(&slot.scope_value).is_some_and(|slots| slots.is_held_by(share_slot.index, id))
-        {
-            slot.share = share.hold(&slot.scope_value, id, granted_at, reclaim_at);
-        }
+        self.states.iter().position(|limit| limit.id == id)
     }
 
     /// Creates the state of a new limit. A resource-wide limit gets its counter at once, so that a later
     /// redefinition has a remaining amount to carry over. Otherwise, raising the capacity of an unused bucket
     /// would also fill it.
-    pub(crate) fn fresh_limit(&mut self, resource: &Resource, limit: &Limit, now: Stamp) -> LimitState {
+    pub(super) fn fresh_limit(&mut self, resource: &Resource, limit: &Limit, now: Stamp) -> LimitState {
         let id = LimitId(self.next_id());
         let is_resource_wide = limit.scope == Scope::Resource;
         let counters = match limit.kind {
@@ -227,13 +183,18 @@ impl ResourceState {
             shadow_calls: None,
             legacy_reduced_slots: LazyDefault::default(),
             by_others: LazyDefault::default(),
-            restricted_slots: LazyDefault::default(),
+            reduced_slots: LazyDefault::default(),
         }
     }
 
-    pub(crate) fn next_id(&mut self) -> u64 {
+    pub(super) fn next_id(&mut self) -> u64 {
         self.last_assigned_id += 1;
         self.last_assigned_id
+    }
+
+    /// The position of the limit, if it is enforced.
+    pub(crate) fn enforced_position(&self, name: &LimitName) -> Option<usize> {
+        self.effective.limits.iter().position(|limit| limit.name == *name && !limit.shadow)
     }
 }
 
@@ -248,7 +209,7 @@ fn has_same_limits(written: &Resource, effective: &Resource) -> bool {
 }
 
 /// Bundles a limit with its counters, as input for creating or converting its budgets' shares.
-pub(crate) fn divided_limit<'a>(
+pub(super) fn divided_limit<'a>(
     resource: &Resource,
     limit: &'a Limit,
     counters: &'a Counters,
@@ -256,7 +217,7 @@ pub(crate) fn divided_limit<'a>(
     DividedLimit { limit, dispatch_tolerance: resource.dispatch_tolerance, counters }
 }
 
-pub(crate) fn counter_params_of<'a>(resource: &Resource, limit: &'a Limit) -> CounterParams<'a> {
+pub(super) fn counter_params_of<'a>(resource: &Resource, limit: &'a Limit) -> CounterParams<'a> {
     CounterParams { kind: &limit.kind, dispatch_tolerance: resource.dispatch_tolerance }
 }
 
@@ -265,7 +226,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::model::Nanos;
+    use crate::{model::Nanos, permits::PermitSlot};
 
     #[test]
     fn old_encodings_of_limits_and_slots_without_budgets_are_decoded() {
@@ -291,7 +252,7 @@ mod tests {
             shadow_calls: None,
             legacy_reduced_slots: LazyDefault::default(),
             by_others: LazyDefault::default(),
-            restricted_slots: LazyDefault::default(),
+            reduced_slots: LazyDefault::default(),
         };
         assert_eq!(limit, expected);
 

@@ -6,21 +6,23 @@
 
 use minicbor::{Decode, Encode};
 
+use super::Limits;
 use crate::{
     collections::{CowMap, StaticDefault},
     model::{CallScope, ClusterTime, Label, ReducedSlots, Refusals},
+    permits::Permit,
 };
 
-/// The maximum number of keys, consumers or subjects with fewer slots. Further restrictions are dropped.
+/// The maximum number of keys, consumers or subjects with fewer slots. Further reductions are dropped.
 const COUNTERS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
-pub(crate) struct RestrictedSlots(#[n(0)] CowMap<Label, RestrictedCounter>);
+pub(crate) struct SlotReductions(#[n(0)] CowMap<Label, ReducedCounter>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct RestrictedCounter {
-    /// The calls whose refusals caused the restriction.
+pub(crate) struct ReducedCounter {
+    /// The calls whose refusals caused the reduction.
     #[n(0)]
     pub calls: CallScope,
     #[n(1)]
@@ -29,24 +31,24 @@ pub(crate) struct RestrictedCounter {
     pub until: ClusterTime,
 }
 
-impl StaticDefault for RestrictedSlots {
-    fn static_default() -> &'static RestrictedSlots {
-        static DEFAULT: std::sync::LazyLock<RestrictedSlots> =
-            std::sync::LazyLock::new(RestrictedSlots::default);
+impl StaticDefault for SlotReductions {
+    fn static_default() -> &'static SlotReductions {
+        static DEFAULT: std::sync::LazyLock<SlotReductions> =
+            std::sync::LazyLock::new(SlotReductions::default);
         &DEFAULT
     }
 }
 
-impl RestrictedSlots {
+impl SlotReductions {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.len() == 0
     }
 
-    pub(crate) fn get(&self, scope_value: &Label, now: ClusterTime) -> Option<&RestrictedCounter> {
+    pub(crate) fn get(&self, scope_value: &Label, now: ClusterTime) -> Option<&ReducedCounter> {
         self.0.get(scope_value).filter(|counter| now < counter.until)
     }
 
-    pub(crate) fn in_force(&self, now: ClusterTime) -> impl Iterator<Item = &RestrictedCounter> {
+    pub(crate) fn in_force(&self, now: ClusterTime) -> impl Iterator<Item = &ReducedCounter> {
         self.0.iter().map(|(_, counter)| counter).filter(move |counter| now < counter.until)
     }
 
@@ -58,7 +60,7 @@ impl RestrictedSlots {
     }
 
     /// Replaces a counter's reduction. An `until` that has already passed only removes the old reduction.
-    pub(crate) fn set(&mut self, counter: RestrictedCounter, now: ClusterTime) {
+    pub(crate) fn set(&mut self, counter: ReducedCounter, now: ClusterTime) {
         let scope_value = counter.reduced.scope_value.clone();
         self.0.remove(&scope_value);
         if self.0.len() >= COUNTERS_MAX {
@@ -69,8 +71,33 @@ impl RestrictedSlots {
         }
     }
 
-    pub(crate) fn retain(&mut self, keep: impl Fn(&RestrictedCounter) -> bool) {
+    pub(crate) fn retain(&mut self, keep: impl Fn(&ReducedCounter) -> bool) {
         let kept = self.0.iter().filter(|(_, counter)| keep(counter));
         self.0 = kept.map(|(scope_value, counter)| (scope_value.clone(), counter.clone())).collect();
+    }
+}
+
+impl Limits {
+    /// Lets only some slots of a counter be used until `until`, because the vendor has refused `calls`.
+    pub(crate) fn reduce_slots(
+        &mut self,
+        calls: &CallScope,
+        reduced: &ReducedSlots,
+        until: ClusterTime,
+        now: ClusterTime,
+    ) {
+        if let Some(position) = self.enforced_position(&reduced.limit) {
+            let counter = ReducedCounter { calls: calls.clone(), reduced: reduced.clone(), until };
+            self.states[position].reduced_slots.set(counter, now);
+        }
+    }
+
+    /// Whether the permit holds a slot of a counter whose slots are reduced.
+    pub(crate) fn has_reduced_slots(&self, permit: &Permit, now: ClusterTime) -> bool {
+        permit.slots.iter().any(|slot| {
+            self.position(slot.limit).is_some_and(|position| {
+                self.states[position].reduced_slots.get(&slot.scope_value, now).is_some()
+            })
+        })
     }
 }

@@ -10,12 +10,9 @@ use super::{
     operations::{self, known},
 };
 use crate::{
+    call::CallLabels,
     counter,
-    health::ScopedCall,
-    model::{
-        Acquire, CallScope, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource, Scope, Violation,
-    },
-    permits::Permit,
+    model::{Acquire, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource, Scope, Violation},
 };
 
 /// The amount that a request needs from one counter of one limit.
@@ -43,86 +40,6 @@ impl Demand {
 
 /// One demand per limit that applies. Up to four are stored inline, so most requests do not allocate.
 pub(crate) type Demands = SmallVec<Demand, 4>;
-
-/// The operation, key, consumer, subject and endpoint of a call, which select limits and their counters.
-#[derive(Clone, Copy)]
-pub(crate) struct CallLabels<'a> {
-    pub operation: &'a Label,
-    pub key: &'a Label,
-    pub consumer: &'a Label,
-    pub subject: &'a Label,
-    /// The endpoint only determines which calls wait after the vendor refuses a call. It does not select
-    /// limits.
-    pub endpoint: &'a Label,
-}
-
-impl<'a> CallLabels<'a> {
-    /// The labels of a granted permit.
-    pub(crate) fn from_permit(permit: &'a Permit) -> CallLabels<'a> {
-        CallLabels {
-            operation: &permit.operation,
-            key: &permit.key,
-            consumer: &permit.consumer,
-            subject: &permit.subject,
-            endpoint: &permit.endpoint,
-        }
-    }
-
-    /// The labels of a request, if it were granted with the API key `key`.
-    pub(crate) fn from_request(acquire: &'a Acquire, key: &'a Label) -> CallLabels<'a> {
-        CallLabels {
-            operation: &acquire.operation,
-            key,
-            consumer: &acquire.consumer,
-            subject: &acquire.subject,
-            endpoint: &acquire.endpoint,
-        }
-    }
-
-    /// Sets the endpoint to `endpoint`, which comes from a feedback report, unless it is already set. A
-    /// permit may lack an endpoint, for example if it covers many calls.
-    pub(crate) fn or_endpoint(self, endpoint: &'a Label) -> CallLabels<'a> {
-        if self.endpoint.is_empty() { CallLabels { endpoint, ..self } } else { self }
-    }
-
-    /// The operation, or the endpoint if the call has no operation.
-    pub(crate) fn operation_or_endpoint(&self) -> &'a Label {
-        if self.operation.is_empty() { self.endpoint } else { self.operation }
-    }
-
-    /// The narrowest group of calls that this call belongs to: those with the same key, operation (or
-    /// endpoint), consumer and subject.
-    pub(crate) fn scope(&self) -> CallScope {
-        CallScope {
-            key: self.key.clone(),
-            operation: self.operation_or_endpoint().clone(),
-            consumer: self.consumer.clone(),
-            subject: self.subject.clone(),
-        }
-    }
-
-    /// The endpoint, or the operation if the call has no endpoint.
-    pub(crate) fn endpoint_or_operation(&self) -> &'a Label {
-        if self.endpoint.is_empty() { self.operation } else { self.endpoint }
-    }
-
-    /// The result of `scope`, plus the endpoint. Restrictions (pauses and reduced rates after failures) match
-    /// calls by both.
-    pub(crate) fn scope_with_endpoint(&self) -> ScopedCall {
-        ScopedCall { labels: self.scope(), endpoint: self.endpoint_or_operation().clone() }
-    }
-
-    /// The key, consumer or subject that selects the limit's counter, if the call names it.
-    pub(crate) fn scope_value(&self, scope: Scope) -> Option<Label> {
-        let value = match scope {
-            Scope::Resource => return Some(Label::default()),
-            Scope::Key => self.key,
-            Scope::Consumer => self.consumer,
-            Scope::Subject => self.subject,
-        };
-        (!value.is_empty()).then(|| value.clone())
-    }
-}
 
 /// Replaces the contents of `demands` with one demand per limit that applies. A limit applies if it matches
 /// the operation, the amount is not zero, and the call names the key, consumer or subject by which the limit
@@ -166,7 +83,7 @@ pub(crate) fn check(resource: &Resource, acquire: &Acquire) -> Result<(), Violat
 }
 
 /// Validates the request against one limit, as if that limit were enforced.
-pub(crate) fn check_limit(
+pub(super) fn check_limit(
     resource: &Resource,
     limit: &Limit,
     acquire: &Acquire,

@@ -35,7 +35,7 @@ impl<C: Clone, K: Ord + Clone + Default> Default for Scoped<C, K> {
 
 impl<C: Clone, K: Ord + Clone + Default> Scoped<C, K> {
     /// Creates a table that holds only `counter`, as for a resource-wide limit, or an empty table for `None`.
-    pub(crate) fn from_counter(counter: Option<C>) -> Self {
+    pub(super) fn from_counter(counter: Option<C>) -> Self {
         let counters = counter.map(|counter| (K::default(), counter)).into_iter().collect();
         Scoped { counters, last_swept: K::default() }
     }
@@ -68,7 +68,7 @@ impl<C: Clone, K: Ord + Clone + Default> Scoped<C, K> {
     }
 
     /// Returns a copy with `change` applied to each counter.
-    pub(crate) fn map_each(&self, change: impl FnMut(&K, &C) -> C) -> Self {
+    pub(super) fn map_each(&self, change: impl FnMut(&K, &C) -> C) -> Self {
         Scoped { counters: self.counters.map_values(change), last_swept: self.last_swept.clone() }
     }
 

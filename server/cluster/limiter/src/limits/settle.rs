@@ -7,18 +7,19 @@
 //! A limit without a dimension counts the call's plain cost, which is 1 by default.
 
 use super::{
+    Limits,
     budgets::{
         BudgetContext,
         debit::{LimitCounter, Settlement},
     },
     limit::{Counters, LimitState, counter_params_of},
-    request::{self, CallLabels, Demand, Demands},
+    request::{self, Demand, Demands},
 };
 use crate::{
+    call::CallLabels,
     counter::WallStep,
     model::{CallOutcome, Label, LogVersion, Nanos, Release, Stamp, VendorAnswer, percent_of},
     permits::{Debited, Permit},
-    resource::ResourceState,
 };
 
 /// The costs in a vendor's response that may correct a permit's debits.
@@ -32,7 +33,7 @@ struct VendorCosts<'a> {
 }
 
 impl<'a> VendorCosts<'a> {
-    fn of(state: &ResourceState, permit: &Permit, release: &'a Release, log_version: LogVersion) -> Self {
+    fn of(limits: &Limits, permit: &Permit, release: &'a Release, log_version: LogVersion) -> Self {
         let is_billed = match release.outcome {
             CallOutcome::Ok => true,
             CallOutcome::ClientError | CallOutcome::Throttled => {
@@ -48,95 +49,99 @@ impl<'a> VendorCosts<'a> {
         }
         // The limit with the longest period probably counts billed credits. Shorter limits probably count
         // requests, which include calls that were free.
-        let refundable_limit = if cost.is_some() { longest_without_dimension(state, permit) } else { None };
+        let refundable_limit = if cost.is_some() { longest_without_dimension(limits, permit) } else { None };
         VendorCosts { cost, refundable_limit, answer_for_dimensions: answer }
     }
 }
 
-/// Corrects each debit of a permit that is released, and debits the dimensions that its request did not name.
-pub(crate) fn on_release(
-    state: &mut ResourceState,
-    permit: &mut Permit,
-    release: &Release,
-    log_version: LogVersion,
-    last_step: Option<WallStep>,
-    now: Stamp,
-) {
-    let vendor = VendorCosts::of(state, permit, release, log_version);
-    for debited in &mut permit.debits {
-        let Some(limit_index) = state.position(debited.limit) else { continue };
-        if release.outcome == CallOutcome::NotSent {
-            correct_debit(state, limit_index, debited, Settlement::NotSent, log_version, now);
-            continue;
-        }
+impl Limits {
+    /// Corrects each debit of a permit that is released, and debits the dimensions that its request did not name.
+    pub(crate) fn settle(
+        &mut self,
+        permit: &mut Permit,
+        release: &Release,
+        log_version: LogVersion,
+        last_step: Option<WallStep>,
+        now: Stamp,
+    ) {
+        let vendor = VendorCosts::of(self, permit, release, log_version);
+        for debited in &mut permit.debits {
+            let Some(limit_index) = self.position(debited.limit) else { continue };
+            if release.outcome == CallOutcome::NotSent {
+                correct_debit(self, limit_index, debited, Settlement::NotSent, log_version, now);
+                continue;
+            }
 
-        // The caller's own figure takes precedence over the vendor's.
-        let dimension = &state.effective.limits[limit_index].dimension;
-        let from_caller = match dimension {
-            Some(name) => release.amounts.get(name).copied(),
-            None => release.cost,
-        };
-        if let Some(amount) = from_caller {
-            correct_debit(state, limit_index, debited, Settlement::Used(amount), log_version, now);
-            continue;
-        }
+            // The caller's own figure takes precedence over the vendor's.
+            let dimension = &self.effective.limits[limit_index].dimension;
+            let from_caller = match dimension {
+                Some(name) => release.amounts.get(name).copied(),
+                None => release.cost,
+            };
+            if let Some(amount) = from_caller {
+                correct_debit(self, limit_index, debited, Settlement::Used(amount), log_version, now);
+                continue;
+            }
 
-        let from_vendor = match dimension {
-            Some(name) => vendor.answer_for_dimensions.and_then(|answer| answer.amounts.get(name).copied()),
-            None => vendor.cost,
-        };
-        let may_refund = dimension.is_some() || vendor.refundable_limit == Some(limit_index);
-        if let Some(stated) = from_vendor
-            && (may_refund || stated > debited.debit.amount())
-            && let Some(amount) = accept_vendor_cost(state, limit_index, debited, stated, now)
-        {
-            correct_debit(state, limit_index, debited, Settlement::Used(amount), log_version, now);
+            let from_vendor = match dimension {
+                Some(name) => {
+                    vendor.answer_for_dimensions.and_then(|answer| answer.amounts.get(name).copied())
+                }
+                None => vendor.cost,
+            };
+            let may_refund = dimension.is_some() || vendor.refundable_limit == Some(limit_index);
+            if let Some(stated) = from_vendor
+                && (may_refund || stated > debited.debit.amount())
+                && let Some(amount) = accept_vendor_cost(self, limit_index, debited, stated, now)
+            {
+                correct_debit(self, limit_index, debited, Settlement::Used(amount), log_version, now);
+            }
+        }
+        if release.outcome != CallOutcome::NotSent {
+            debit_new_dimensions(self, permit, release, vendor.answer_for_dimensions, last_step, now);
         }
     }
-    if release.outcome != CallOutcome::NotSent {
-        debit_new_dimensions(state, permit, release, vendor.answer_for_dimensions, last_step, now);
-    }
-}
 
-/// Corrects the debits of a call that is still running, such as a stream whose first event states its input
-/// tokens.
-pub(crate) fn on_report(
-    state: &mut ResourceState,
-    debits: &mut [Debited],
-    answer: &VendorAnswer,
-    log_version: LogVersion,
-    now: Stamp,
-) {
-    for debited in debits {
-        let Some(limit_index) = state.position(debited.limit) else { continue };
-        if let Some(dimension) = &state.effective.limits[limit_index].dimension
-            && let Some(&stated) = answer.amounts.get(dimension)
-            && let Some(amount) = accept_vendor_cost(state, limit_index, debited, stated, now)
-        {
-            correct_debit(state, limit_index, debited, Settlement::Used(amount), log_version, now);
+    /// Corrects the debits of a call that is still running, such as a stream whose first event states its input
+    /// tokens.
+    pub(crate) fn settle_early(
+        &mut self,
+        debits: &mut [Debited],
+        answer: &VendorAnswer,
+        log_version: LogVersion,
+        now: Stamp,
+    ) {
+        for debited in debits {
+            let Some(limit_index) = self.position(debited.limit) else { continue };
+            if let Some(dimension) = &self.effective.limits[limit_index].dimension
+                && let Some(&stated) = answer.amounts.get(dimension)
+                && let Some(amount) = accept_vendor_cost(self, limit_index, debited, stated, now)
+            {
+                correct_debit(self, limit_index, debited, Settlement::Used(amount), log_version, now);
+            }
         }
     }
 }
 
 /// Changes one debit, and its counter, to the actual use that `settlement` states.
 fn correct_debit(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     limit_index: usize,
     debited: &mut Debited,
     settlement: Settlement,
     log_version: LogVersion,
     now: Stamp,
 ) {
-    let ResourceState { effective: definition, limits, .. } = state;
+    let Limits { effective: definition, states, .. } = limits;
     let params = counter_params_of(definition, &definition.limits[limit_index]);
     let amount_before = debited.debit.amount();
-    limits[limit_index].settle(params, debited, settlement, now);
+    states[limit_index].settle(params, debited, settlement, now);
 
     // A window that opens with the first request stops granting around its end once it is more than half
     // full. A raised debit can make it that full.
     if log_version >= LogVersion::EXTRA_COSTS_FILL_WINDOWS
         && debited.debit.amount() > amount_before
-        && let Counters::Rate(counters) = &mut limits[limit_index].counters
+        && let Counters::Rate(counters) = &mut states[limit_index].counters
         && let Some(counter) = counters.get_mut(&debited.scope_value)
     {
         counter.note_extra_use(params, now);
@@ -145,19 +150,19 @@ fn correct_debit(
 
 /// The position of the enforced limit with the longest period, among those without a dimension that the
 /// permit has debited.
-fn longest_without_dimension(state: &ResourceState, permit: &Permit) -> Option<usize> {
-    let limits = &state.effective.limits;
-    let debited = permit.debits.iter().filter_map(|debited| state.position(debited.limit));
+fn longest_without_dimension(limits: &Limits, permit: &Permit) -> Option<usize> {
+    let defined = &limits.effective.limits;
+    let debited = permit.debits.iter().filter_map(|debited| limits.position(debited.limit));
     let candidates = debited
-        .filter(|limit_index| limits[*limit_index].dimension.is_none() && !limits[*limit_index].shadow);
-    candidates.max_by_key(|limit_index| limits[*limit_index].kind.full_refill_time().unwrap_or(Nanos::ZERO))
+        .filter(|limit_index| defined[*limit_index].dimension.is_none() && !defined[*limit_index].shadow);
+    candidates.max_by_key(|limit_index| defined[*limit_index].kind.full_refill_time().unwrap_or(Nanos::ZERO))
 }
 
 /// Returns the amount to which the vendor's `stated` cost corrects a debit, or `None` to keep the debit. A
 /// single refund is at most `trusted_percent` of the limit. An extra charge is capped and recorded by
 /// `accept_extra_charge`.
 fn accept_vendor_cost(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     limit_index: usize,
     debited: &Debited,
     stated: u64,
@@ -165,9 +170,9 @@ fn accept_vendor_cost(
 ) -> Option<u64> {
     let acquired = debited.debit.amount();
     let corrected = match stated.checked_sub(acquired) {
-        Some(extra) => acquired + accept_extra_charge(state, limit_index, &debited.scope_value, extra, now),
+        Some(extra) => acquired + accept_extra_charge(limits, limit_index, &debited.scope_value, extra, now),
         None => {
-            let definition = &state.effective;
+            let definition = &limits.effective;
             let amount = definition.limits[limit_index].kind.amount();
             // Subtracting the untrusted share rounds the trusted share up, so that a limit of one credit can
             // get it back.
@@ -183,7 +188,7 @@ fn accept_vendor_cost(
 /// records that amount, because all extra charges in one period may add up to at most `trusted_percent` of
 /// the limit.
 fn accept_extra_charge(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     limit_index: usize,
     scope_value: &Label,
     extra: u64,
@@ -192,17 +197,17 @@ fn accept_extra_charge(
     if extra == 0 {
         return 0;
     }
-    let ResourceState { effective: definition, limits, .. } = state;
+    let Limits { effective: definition, states, .. } = limits;
     let kind = &definition.limits[limit_index].kind;
     let Some(period) = kind.full_refill_time() else { return 0 };
     let max_per_period = percent_of(kind.amount(), definition.feedback.trusted_percent);
-    limits[limit_index].reported.cap_extra_charge(scope_value, extra, max_per_period, period, now.cluster)
+    states[limit_index].reported.cap_extra_charge(scope_value, extra, max_per_period, period, now.cluster)
 }
 
 /// Debits the dimensions that the release or the vendor reports but the request did not name, such as output
 /// tokens. They are debited at the current time, by which the call has certainly arrived.
 fn debit_new_dimensions(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     permit: &Permit,
     release: &Release,
     answer: Option<&VendorAnswer>,
@@ -212,7 +217,7 @@ fn debit_new_dimensions(
     // Start with the vendor's amounts, if there are any. The caller's amounts replace them.
     let mut amounts = answer.map(|answer| answer.amounts.clone()).unwrap_or_default();
     amounts.extend(release.amounts.clone());
-    // Skip the dimensions that the grant has debited, because `on_release` has corrected those debits.
+    // Skip the dimensions that the grant has debited, because `settle` has corrected those debits.
     amounts.retain(|dimension, _| permit.amounts.get(dimension).is_none_or(|acquired| *acquired == 0));
     if amounts.is_empty() {
         return;
@@ -222,36 +227,37 @@ fn debit_new_dimensions(
     let cost = 0;
     let mut demands = Demands::new();
     request::collect_demands(
-        &state.effective,
+        &limits.effective,
         &CallLabels::from_permit(permit),
         cost,
         &amounts,
         &mut demands,
     );
     for mut demand in demands {
-        let dimension = state.effective.limits[demand.limit].dimension.as_ref();
+        let dimension = limits.effective.limits[demand.limit].dimension.as_ref();
         let is_from_vendor = dimension.is_some_and(|name| !release.amounts.contains_key(name));
         if is_from_vendor {
-            demand.amount = accept_extra_charge(state, demand.limit, &demand.scope_value, demand.amount, now);
+            demand.amount =
+                accept_extra_charge(limits, demand.limit, &demand.scope_value, demand.amount, now);
             if demand.amount == 0 {
                 continue;
             }
         }
-        debit_limit_and_budget(state, &permit.consumer, &demand, last_step, now);
+        debit_limit_and_budget(limits, &permit.consumer, &demand, last_step, now);
     }
 }
 
 /// Debits the demand from its rate limit, and then from the consumer's budget, even if that overdraws them.
 fn debit_limit_and_budget(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     consumer: &Label,
     demand: &Demand,
     last_step: Option<WallStep>,
     now: Stamp,
 ) {
-    let ResourceState { effective: definition, limits, .. } = state;
+    let Limits { effective: definition, states, .. } = limits;
     let params = counter_params_of(definition, &definition.limits[demand.limit]);
-    let LimitState { counters, shares, by_consumer, .. } = &mut limits[demand.limit];
+    let LimitState { counters, shares, by_consumer, .. } = &mut states[demand.limit];
     let Counters::Rate(counters) = counters else { return };
     let scope_value = &demand.scope_value;
     // `change` recreates a counter that was dropped as idle.

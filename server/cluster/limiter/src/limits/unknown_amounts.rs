@@ -4,27 +4,57 @@
 //! A limit on that dimension cannot count them. They wait while the vendor says that nothing is left of it,
 //! and the limit reports that it has counted nothing.
 
-use super::request::CallLabels;
+use super::Limits;
 use crate::{
+    call::CallLabels,
     health::Gate,
     model::{
         Acquire, CallScope, ClusterTime, DenialReason, Label, Limit, Nanos, Pause, PermitId, ReportedLimit,
     },
-    resource::ResourceState,
 };
+
+impl Limits {
+    /// Shut while the vendor has nothing left of an enforced limit that cannot count the request.
+    pub(crate) fn gate_for_unknown_amounts(
+        &self,
+        acquire: &Acquire,
+        caller: &CallLabels,
+        now: ClusterTime,
+    ) -> Gate {
+        let mut gate = Gate::Open;
+        for (limit, limit_state) in self.effective.limits.iter().zip(&self.states) {
+            if !cannot_count(limit, acquire) || limit.shadow {
+                continue;
+            }
+            let Some(scope_value) = caller.scope_value(limit.scope) else { continue };
+            let wait = limit_state.reported.spent_for(&scope_value, now);
+            if !wait.is_zero() {
+                gate = gate.and(paused(limit, caller, wait));
+            }
+        }
+        gate
+    }
+
+    /// Marks the limits that could not count a granted request, whose permit may never be released.
+    pub(crate) fn note_unknown_amounts(&mut self, acquire: &Acquire) {
+        for (limit, limit_state) in self.effective.limits.iter().zip(&mut self.states) {
+            limit_state.has_uncounted_grant |= cannot_count(limit, acquire);
+        }
+    }
+}
 
 /// Records whether the vendor's figure for a limit on a dimension says that nothing is left. That holds until
 /// the stated reset, or else for a tenth of the time in which the limit refills.
-pub(crate) fn note_figure(
-    state: &mut ResourceState,
+pub(super) fn note_figure(
+    limits: &mut Limits,
     limit_index: usize,
     caller: &CallLabels,
     permit: PermitId,
     figure: &ReportedLimit,
     now: ClusterTime,
 ) {
-    let limit = &state.effective.limits[limit_index];
-    let rules = &state.effective.feedback;
+    let limit = &limits.effective.limits[limit_index];
+    let rules = &limits.effective.feedback;
     if limit.dimension.is_none() || rules.trusted_percent == 0 {
         return;
     }
@@ -32,30 +62,7 @@ pub(crate) fn note_figure(
     let Some(refill_time) = limit.kind.full_refill_time() else { return };
     let wait = figure.resets_in.unwrap_or(Nanos(refill_time.0 / 10)).min(rules.longest_wait);
     let until = (figure.remaining == Some(0)).then_some(now + wait);
-    state.limits[limit_index].reported.note_spent(&scope_value, permit, until, now);
-}
-
-/// Shut while the vendor has nothing left of an enforced limit that cannot count the request.
-pub(crate) fn gate(state: &ResourceState, acquire: &Acquire, caller: &CallLabels, now: ClusterTime) -> Gate {
-    let mut gate = Gate::Open;
-    for (limit, limit_state) in state.effective.limits.iter().zip(&state.limits) {
-        if !cannot_count(limit, acquire) || limit.shadow {
-            continue;
-        }
-        let Some(scope_value) = caller.scope_value(limit.scope) else { continue };
-        let wait = limit_state.reported.spent_for(&scope_value, now);
-        if !wait.is_zero() {
-            gate = gate.and(paused(limit, caller, wait));
-        }
-    }
-    gate
-}
-
-/// Marks the limits that could not count a granted request, whose permit may never be released.
-pub(crate) fn note_grant(state: &mut ResourceState, acquire: &Acquire) {
-    for (limit, limit_state) in state.effective.limits.iter().zip(&mut state.limits) {
-        limit_state.has_uncounted_grant |= cannot_count(limit, acquire);
-    }
+    limits.states[limit_index].reported.note_spent(&scope_value, permit, until, now);
 }
 
 fn cannot_count(limit: &Limit, acquire: &Acquire) -> bool {

@@ -11,13 +11,13 @@
 //!   needs a pause of about 10 s.
 
 use super::{
+    Limits,
     limit::{Counters, counter_params_of},
     scoped::Scoped,
 };
 use crate::{
     counter::{RateCounter, Slots, counts_for, counts_since, most_within},
     model::{Label, Limit, Nanos, Resource, Scope, Stamp, WallTime},
-    resource::ResourceState,
 };
 
 /// How a restore accounted for the calls of one resource that are missing from the backup.
@@ -28,10 +28,10 @@ pub(crate) struct UnknownUse {
     pub pause: Nanos,
 }
 
-impl ResourceState {
+impl Limits {
     /// Empties all concurrency limits, so that no permit holds a slot.
     pub(crate) fn free_slots(&mut self) {
-        for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
+        for (limit, state) in self.effective.limits.iter().zip(&mut self.states) {
             let of_shares = state.shares.iter_mut().map(|share| &mut share.used);
             for counters in of_shares.chain([&mut state.counters]) {
                 if let Counters::Slots(slots) = counters {
@@ -66,7 +66,7 @@ impl ResourceState {
         let mut limits_debited = 0;
         for (limit_index, counters) in debited {
             if self.call_counts_for(limit_index, now.wall) > pause {
-                self.limits[limit_index].counters = Counters::Rate(counters);
+                self.states[limit_index].counters = Counters::Rate(counters);
                 limits_debited += 1;
             }
         }
@@ -75,7 +75,7 @@ impl ResourceState {
 
     /// The positions of all limits except shadow limits, which only count and never deny.
     fn enforced(&self) -> impl Iterator<Item = usize> {
-        (0..self.limits.len()).filter(|limit_index| !self.effective.limits[*limit_index].shadow)
+        (0..self.states.len()).filter(|limit_index| !self.effective.limits[*limit_index].shadow)
     }
 
     /// How long a past call keeps counting against the limit at `limit_index`.
@@ -95,7 +95,7 @@ impl ResourceState {
     fn with_debit(&self, limit_index: usize, gap: Nanos, now: Stamp) -> Option<Scoped<RateCounter>> {
         let limit = &self.effective.limits[limit_index];
         let params = self.counter_params(limit_index);
-        let Counters::Rate(counters) = &self.limits[limit_index].counters else { return None };
+        let Counters::Rate(counters) = &self.states[limit_index].counters else { return None };
         // Ignore the part of the gap whose calls no longer count, such as the time before a daily quota's
         // reset.
         let gap = counts_since(params, now.wall).map_or(gap, |since| gap.min(since));

@@ -1,6 +1,7 @@
 //! Sets the wall time back after the nodes' clocks were corrected, and tells the counters of calendar windows.
 
 use super::{
+    Limits,
     limit::{Counters, counter_params_of},
     scoped::Scoped,
 };
@@ -8,7 +9,6 @@ use crate::{
     Limiter,
     counter::{CounterParams, RateCounter, WallStep},
     model::{CommandOutcome, CommandResult, LimitKind, LogVersion, Stamp, WallTime},
-    resource::ResourceState,
 };
 
 impl Limiter {
@@ -24,16 +24,16 @@ impl Limiter {
         let names: Vec<_> = self.resources.names_after(None).cloned().collect();
         for name in &names {
             if let Some(state) = self.resources.get_mut(name) {
-                state.step_wall_back(step);
+                state.limits.step_wall_back(step);
             }
         }
         Ok(CommandOutcome::WallSteppedBack)
     }
 }
 
-impl ResourceState {
+impl Limits {
     pub(crate) fn step_wall_back(&mut self, step: WallStep) {
-        for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
+        for (limit, state) in self.effective.limits.iter().zip(&mut self.states) {
             // The shares of a limit have the same windows as the limit.
             let params = counter_params_of(&self.effective, limit);
             let of_shares = state.shares.iter_mut().map(|share| &mut share.used);

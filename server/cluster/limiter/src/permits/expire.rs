@@ -1,6 +1,6 @@
-//! Removes expired leases, permit records, cached results and idle instances at the start of every log entry.
+//! Ends expired leases and removes the records of permits at the start of every log entry.
 //!
-//! **Invariant:** no decision depends on the progress of this cleanup. Permits, slots and results are always
+//! **Invariant:** no decision depends on the progress of this cleanup. Permits and slots are always
 //! checked against their expiry time, whether or not they have been removed. So the cleanup can be bounded
 //! per entry, and may lag behind.
 
@@ -46,57 +46,50 @@ impl ExpiredLease {
 }
 
 impl Limiter {
-    /// The leases that the last applied entry has expired.
-    pub fn expired_leases(&self) -> &[ExpiredLease] {
-        &self.last_entry.expired_leases
-    }
-
-    /// Does one log entry's portion of the cleanup, and applies pending template changes to a few more
-    /// instances.
-    pub(crate) fn expire(&mut self) {
+    /// Does one log entry's portion of the cleanup.
+    pub(crate) fn expire_permits(&mut self) {
         let now = self.now.cluster;
         // End the leases that have run out.
         for _ in 0..ENDED_PER_ENTRY {
-            let Some((id, permit)) = self.permits.expire_next(now) else { break };
-            self.leases_expired += 1;
+            let Some((id, permit)) = self.permits.table.expire_next(now) else { break };
+            self.permits.leases_expired += 1;
             if !permit.slots.is_empty() && permit.silent_since.is_none() {
-                self.last_entry.expired_leases.push(ExpiredLease::of(id, permit, false));
+                self.events.expired_leases.push(ExpiredLease::of(id, permit, false));
             }
             if permit.request_id.is_some() {
                 // A retry of the request must not get this permit as a usable grant.
-                self.request_ids.end(id);
+                self.permits.request_ids.end(id);
             }
         }
         // Remove the records of permits that are no longer needed.
         for _ in 0..FORGOTTEN_PER_ENTRY {
-            let Some((id, permit)) = self.permits.forget_next(now) else { break };
+            let Some((id, permit)) = self.permits.table.forget_next(now) else { break };
             self.remove_references_to(id, &permit);
         }
-        self.drop_expired_results();
-        self.propagate_template_changes();
-        self.remove_idle_instances();
     }
 
     /// Bounds the number of stored permits without a lease, both in total and for `team`, by evicting the
     /// oldest. Such permits are stored only so that a release can correct their cost. Each grant adds at most
     /// one.
-    pub(crate) fn evict_excess_permits(&mut self, team: Option<TokenId>) {
+    pub(super) fn evict_excess_permits(&mut self, team: Option<TokenId>) {
         let share = self.share(team, MAX_SETTLEABLE_IN_ALL as u64);
-        while let Some((id, permit)) = team.and_then(|team| self.permits.evict_if_over_quota(team, share)) {
+        while let Some((id, permit)) =
+            team.and_then(|team| self.permits.table.evict_if_over_quota(team, share))
+        {
             self.remove_references_to(id, &permit);
         }
-        while let Some((id, permit)) = self.permits.evict_excess_permits() {
+        while let Some((id, permit)) = self.permits.table.evict_excess_permits() {
             self.remove_references_to(id, &permit);
         }
     }
 
-    /// Removes the remaining references to a permit that was taken out of `self.permits`. If identical
+    /// Removes the remaining references to a permit that was taken out of `self.permits.table`. If identical
     /// requests are waiting for its call, ends that call without a result.
     fn remove_references_to(&mut self, id: PermitId, permit: &Permit) {
         if let Some(state) = self.resources.get_mut(&permit.resource) {
-            state.leased.remove(&id);
-            state.settleable.remove(&id);
-            state.forget_try(id, permit);
+            state.permits.leased.remove(&id);
+            state.permits.settleable.remove(&id);
+            state.permits.forget_try(id, permit);
         }
         let result = None;
         self.end_coalesced_call(id, permit, result);

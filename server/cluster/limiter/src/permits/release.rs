@@ -3,10 +3,10 @@
 //! may still be working on it.
 
 use super::{
-    report,
-    statistics::{LastEntry, debited_cost, released_call},
+    outcome, replay, report,
+    statistics::{debited_cost, released_call},
     store::{
-        Permits,
+        PermitTable,
         record::{Permit, PermitSlots},
         request_ids::RequestIds,
     },
@@ -14,18 +14,14 @@ use super::{
 };
 use crate::{
     Limiter,
-    call::ReportedCall,
+    apply::Events,
+    call::{CallLabels, ReportedCall},
     counter::WallStep,
-    health::feedback,
-    limits::{
-        CallLabels,
-        arrival::{self, waking},
-        replay::adapt_slots,
-        request, settle, uncounted,
-    },
+    health::Health,
+    limits::{request, was_answered},
     model::{
-        CallOutcome, ClusterTime, CommandError, CommandOutcome, CommandResult, LogVersion, MAX_AMOUNT, Nanos,
-        PermitId, Release, Stamp, Violation,
+        CallOutcome, CommandError, CommandOutcome, CommandResult, LogVersion, MAX_AMOUNT, Nanos, PermitId,
+        Release, Stamp, Violation,
     },
     resource::ResourceState,
     results::check_result,
@@ -39,7 +35,7 @@ impl Limiter {
     /// connection or through another node.
     pub(crate) fn give_back(&mut self, permit: PermitId) -> CommandResult {
         self.live_permit(permit)?;
-        if self.request_ids.was_replayed(permit) {
+        if self.permits.request_ids.was_replayed(permit) {
             return Ok(CommandOutcome::Kept);
         }
         self.release(&Release::with_outcome(permit, CallOutcome::NotSent))
@@ -61,101 +57,98 @@ impl Limiter {
         if keeps_slots {
             self.count_again(release.permit);
         }
-        let mut permit = self.permits.remove(release.permit).ok_or(CommandError::PermitEnded)?;
+        let mut permit = self.permits.table.remove(release.permit).ok_or(CommandError::PermitEnded)?;
         let state = self.resources.at_mut(resource_position);
         unlist_permit(state, release.permit, &permit);
         let remaining_slots = free_slots(state, release.permit, &permit, kept);
 
         // Correct the debits to the call's actual cost. That can change how much memory the counters take.
-        let memory_before = state.counter_memory();
+        let memory_before = state.limits.counter_memory();
         let acquired_cost = settle_and_record(
             state,
             &mut permit,
             release,
-            &mut self.last_entry,
+            &mut self.events,
             self.log_version,
             self.last_wall_step,
             now,
         );
-        self.counter_bytes.change(memory_before, state.counter_memory());
+        self.counter_bytes.change(memory_before, state.limits.counter_memory());
 
         // Apply the call's outcome and the vendor's response.
         let held_for = now.cluster.since(permit.granted_at);
-        let mut arrived_within = reliable_arrived_within(release, &self.request_ids, held_for);
+        let mut arrived_within = reliable_arrived_within(release, &self.permits.request_ids, held_for);
         // A tolerance of zero turns off all allowances for delays.
         if self.log_version >= LogVersion::VENDORS_WAKE_UP
-            && arrival::was_answered(release.outcome)
-            && !state.effective.dispatch_tolerance.is_zero()
+            && was_answered(release.outcome)
+            && !state.definition().dispatch_tolerance.is_zero()
         {
-            arrived_within = waking::note_response(state, &permit, arrived_within, now).or(arrived_within);
+            arrived_within = state.limits.note_response(&permit, arrived_within, now).or(arrived_within);
         }
-        let call = describe_call(release, &permit, acquired_cost, arrived_within, self.log_version);
-        let newest_permit = PermitId(self.permits_granted);
-        note_unserved_call(state, &call, release.permit, &permit, now);
-        let answer = release.answer.as_deref();
-        let effects =
-            feedback::apply(state, &self.permits, &call, answer, newest_permit, &mut self.last_entry, now);
+        let call = ReportedCall {
+            key: &permit.key,
+            permit: Some(release.permit),
+            outcome: release.outcome,
+            was_reported: permit.reported,
+            log_version: self.log_version,
+            stored_permit: Some(&permit),
+            arrived_within,
+            caller: CallLabels::from_permit(&permit),
+            id: release.call_id,
+            cost: acquired_cost,
+            answer: release.answer.as_deref(),
+            newest_permit: self.permits.last_granted(),
+            is_at_instance: state.origin.template().is_some(),
+        };
+        note_unserved_call(&mut state.health, &call, release.permit, &permit, now);
+        let retries = outcome::apply(state, &self.permits.table, &call, &mut self.events, now);
 
         // Learn how long calls take, and when this call reached the vendor.
         if release.outcome == CallOutcome::Ok {
-            learn_duration(state, &mut self.permits, &permit, self.log_version, now);
+            learn_duration(state, &mut self.permits.table, &permit, self.log_version, now);
         }
-        arrival::note_release(state, &permit, release.outcome, arrived_within, self.log_version, now);
+        state.limits.note_release(&permit, release.outcome, arrived_within, self.log_version, now);
 
         remember_key(state, release.permit, &permit, self.log_version);
-        self.note_circuit_changes(effects.circuit_changes);
+
         self.finish_request(release, &permit);
         if keeps_slots {
             self.keep_slots(release, Permit { slots: remaining_slots, ..Permit::clone(&permit) });
         }
-        Ok(CommandOutcome::Released(held_for, effects.retries))
+        Ok(CommandOutcome::Released(held_for, retries))
     }
 
     /// Updates the answers that retries of the permit's request, and identical requests, get from now on.
     fn finish_request(&mut self, release: &Release, permit: &Permit) {
         if permit.request_id.is_some() {
-            retire_request_id(&mut self.request_ids, release);
+            retire_request_id(&mut self.permits.request_ids, release);
         }
         // Share the result with identical requests that wait for this call.
         self.end_coalesced_call(release.permit, permit, release.result.as_ref());
     }
-}
 
-fn describe_call<'a>(
-    release: &Release,
-    permit: &'a Permit,
-    acquired_cost: u64,
-    arrived_within: Option<Nanos>,
-    log_version: LogVersion,
-) -> ReportedCall<'a> {
-    ReportedCall {
-        key: &permit.key,
-        permit: Some(release.permit),
-        outcome: release.outcome,
-        was_reported: permit.reported,
-        log_version,
-        stored_permit: Some(permit),
-        arrived_within,
-        caller: CallLabels::from_permit(permit),
-        id: release.call_id,
-        cost: acquired_cost,
+    /// Releases a permit now, but makes the limits count its call as if it had succeeded at the time `ends`.
+    /// Used by the simulation that estimates how long planned work takes.
+    pub(crate) fn release_ahead(&mut self, id: PermitId, ends: Stamp) {
+        if let Some(permit) = self.permits.table.get(id)
+            && let Some(state) = self.resources.get_mut(&permit.resource)
+        {
+            state.limits.assume_success(permit, self.log_version, ends);
+        }
+        // Release with `Unknown`, which leaves the arrival time as it was set above.
+        // The release fails only if the permit has already ended, which is harmless.
+        let _ = self.release(&Release::with_outcome(id, CallOutcome::Unknown));
     }
 }
 
 /// Records a call that was unsent, refused or failed. Does nothing for other calls.
-fn note_unserved_call(
-    state: &mut ResourceState,
-    call: &ReportedCall,
-    id: PermitId,
-    permit: &Permit,
-    now: Stamp,
-) {
+fn note_unserved_call(health: &mut Health, call: &ReportedCall, id: PermitId, permit: &Permit, now: Stamp) {
     if call.outcome == CallOutcome::NotSent && call.log_version >= LogVersion::THROUGHPUT_OMITS_UNSENT_CALLS {
-        remove_from_rates(state, call, permit, now.cluster);
+        health.on_unsent(call, permit.granted_at, now.cluster);
     }
     // Remember a refusal or failure, so that a later report of it is recognised as a duplicate.
     if report::is_refused_or_failed(call.outcome) {
-        state.conditions.check_duplicate_and_record_failure(id);
+        health.on_failure(id);
     }
 }
 
@@ -180,12 +173,12 @@ fn retire_request_id(request_ids: &mut RequestIds, release: &Release) {
 /// is stored only so that its cost can be corrected.
 fn unlist_permit(state: &mut ResourceState, id: PermitId, permit: &Permit) {
     if permit.leased {
-        state.leased.remove(&id);
+        state.permits.leased.remove(&id);
     } else {
-        state.settleable.remove(&id);
+        state.permits.settleable.remove(&id);
     }
     // The permit no longer counts among the tries of its call that hold slots.
-    state.forget_try(id, permit);
+    state.permits.forget_try(id, permit);
 }
 
 /// Frees the permit's slots, except those that are `kept`, which it returns.
@@ -195,36 +188,34 @@ fn free_slots(state: &mut ResourceState, id: PermitId, permit: &Permit, kept: Ke
         if kept.includes(state, slot) {
             remaining.push(slot.clone());
         } else {
-            state.change_slots(slot, |slots, index| {
-                slots.free(index, id);
-            });
+            state.limits.free(id, slot);
         }
     }
     remaining
 }
 
-/// Corrects the permit's debits to the call's actual cost, and records the changes in `last_entry` for the
+/// Corrects the permit's debits to the call's actual cost, and records the changes in `events` for the
 /// statistics. Returns the cost that was debited before this correction.
 fn settle_and_record(
     state: &mut ResourceState,
     permit: &mut Permit,
     release: &Release,
-    last_entry: &mut LastEntry,
+    events: &mut Events,
     log_version: LogVersion,
     last_step: Option<WallStep>,
     now: Stamp,
 ) -> u64 {
     let acquired_cost = debited_cost(state, permit);
-    last_entry.subtract_from_quotas(state, permit);
-    settle::on_release(state, permit, release, log_version, last_step, now);
+    events.subtract_from_quotas(state, permit);
+    state.limits.settle(permit, release, log_version, last_step, now);
     if release.outcome != CallOutcome::NotSent {
-        last_entry.add_to_quotas(state, permit);
+        events.add_to_quotas(state, permit);
     }
     if log_version >= LogVersion::UNCOUNTED_CALLS_ARE_RECORDED && release.outcome == CallOutcome::Ok {
         // Warn of limits for which calls never state an amount, such as their LLM tokens.
-        uncounted::note(state, permit, release, &mut last_entry.uncounted);
+        state.limits.count_calls_without_amounts(permit, release, &mut events.uncounted);
     }
-    last_entry.calls.push(released_call(state, permit, acquired_cost, release, log_version));
+    events.calls.push(released_call(state, permit, acquired_cost, release, log_version));
     acquired_cost
 }
 
@@ -232,27 +223,27 @@ fn settle_and_record(
 /// slots.
 fn learn_duration(
     state: &mut ResourceState,
-    permits: &mut Permits,
+    permits: &mut PermitTable,
     permit: &Permit,
     log_version: LogVersion,
     now: Stamp,
 ) {
     if log_version < LogVersion::CONTROLLER_RESTRICTS {
-        adapt_slots::record_served(state, permit, log_version, now);
+        replay::record_served(state, permit, log_version, now);
     } else if !permit.slots.is_empty() && !permit.was_silent {
         let held_for = now.cluster.since(permit.granted_at);
         let action = CallLabels::from_permit(permit).operation_or_endpoint();
         if log_version >= LogVersion::LONG_OPERATIONS_STAY_APART {
-            state.durations.track_evictions(now.cluster);
+            state.permits.durations.track_evictions(now.cluster);
         }
-        state.durations.record_success(action, held_for);
+        state.permits.durations.record_success(action, held_for);
         if log_version >= LogVersion::SLOTS_OUTLAST_THEIR_WORKER {
-            state.durations.record_for_day(action, held_for, now.cluster);
+            state.permits.durations.record_for_day(action, held_for, now.cluster);
         }
     }
     // Once there is a first estimate of how long calls take, use it to free the slots of earlier unanswered
     // calls sooner.
-    if !permit.slots.is_empty() && state.durations.has_just_enough_samples() {
+    if !permit.slots.is_empty() && state.permits.durations.has_just_enough_samples() {
         unanswered::apply_first_estimate(state, permits, now.cluster);
     }
 }
@@ -261,20 +252,7 @@ fn learn_duration(
 fn remember_key(state: &mut ResourceState, id: PermitId, permit: &Permit, log_version: LogVersion) {
     if log_version >= LogVersion::RELEASED_KEYS_ARE_REMEMBERED && !permit.key.is_empty() {
         let team = if log_version >= LogVersion::TEAMS { permit.team } else { None };
-        state.released.remember(id, permit, team);
-    }
-}
-
-/// Removes an unsent call from the measured throughput, and from any reduced rate that it counted against.
-fn remove_from_rates(state: &mut ResourceState, call: &ReportedCall, permit: &Permit, now: ClusterTime) {
-    state.conditions.refund_unsent(&permit.key, call.cost, permit.granted_at, now);
-    // The reduced rates of groups of calls are in `legacy_refused` before `LogVersion::CONTROLLER_RESTRICTS`,
-    // and then in `restrictions`.
-    if let Some(refused) = state.legacy_refused.get_mut() {
-        refused.refund_unsent(&call.caller.scope(), call.cost, permit.granted_at, now);
-    }
-    if let Some(restrictions) = state.restrictions.get_mut() {
-        restrictions.refund_unsent(&call.caller.scope_with_endpoint(), call.cost, permit.granted_at, now);
+        state.permits.released.remember(id, permit, team);
     }
 }
 
@@ -297,6 +275,6 @@ fn validate_release(
     if let Some(answer) = &release.answer {
         report::check_answer(answer)?;
     }
-    request::check_amounts(&state.effective, &release.amounts, &permit.amounts)?;
+    request::check_amounts(state.definition(), &release.amounts, &permit.amounts)?;
     check_result(log_version, permit, release)
 }

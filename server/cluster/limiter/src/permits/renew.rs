@@ -1,13 +1,13 @@
 //! Renews a permit's lease. The lease limits how long the permit keeps its concurrency slots, so that the
 //! slots of a crashed worker become free again. A worker renews the lease while a long call runs.
 
-use super::{store::record::Permit, unanswered::end_of_hold};
+use super::store::record::Permit;
 use crate::{
     Limiter,
-    limits::request,
+    limits::{end_of_hold, request},
     model::{
-        COALESCED_LEASE_DEFAULT, CommandError, CommandOutcome, CommandResult, KeyState, LEASE_MAX, LEASE_MIN,
-        Nanos, PermitId, Renew, Violation,
+        COALESCED_LEASE_DEFAULT, CommandError, CommandOutcome, CommandResult, LEASE_MAX, LEASE_MIN, Nanos,
+        PermitId, Renew, Violation,
     },
     resource::ResourceState,
 };
@@ -22,46 +22,44 @@ impl Limiter {
             return Err(CommandError::PermitWithoutLease);
         }
         let state = self.resources.get(&permit.resource).ok_or(CommandError::PermitEnded)?;
-        if state.availability.state(&permit.key) == KeyState::Disabled {
-            return Err(CommandError::KeyDisabled);
-        }
+        state.health.check_renewal(&permit.key)?;
         let lease = lease_duration(state, permit, renew.lease).map_err(CommandError::Invalid)?;
         let ends_at = permit.ends_at.max(now + lease);
 
-        // Extend everything that ends with the lease: the slots, a circuit breaker's test call, and the lock
+        // Extend everything that ends with the lease: the slots, the call's deadline in health, and the lock
         // that keeps identical requests (those with the same coalesce key) from repeating the call.
         let resource = permit.resource.clone();
-        let key = permit.key.clone();
-        let granted_at = permit.granted_at;
+
         let coalesce_key = permit.coalesce_key.clone();
         // The slots and the lock can outlast the lease, because the call may still be running at the vendor.
         let kept_after_lease = permit.given_up_at().since(permit.ends_at);
         self.count_again(renew.permit);
         if let Some(state) = self.resources.get_mut(&resource) {
-            for slot in self.permits.slots_mut(renew.permit).into_iter().flatten() {
-                let settings = state.concurrency_limit_of(slot);
+            for slot in self.permits.table.slots_mut(renew.permit).into_iter().flatten() {
+                let settings = state.limits.concurrency_limit_of(slot);
                 slot.hold_ends_at =
                     settings.and_then(|settings| end_of_hold(settings, self.log_version, now));
-                state.keep_until(renew.permit, slot, slot.free_at(ends_at));
+                state.limits.keep_until(renew.permit, slot, slot.free_at(ends_at));
             }
-            let ResourceState { effective: definition, conditions, .. } = state;
-            conditions.extend_probe(definition, &key, renew.permit, granted_at, ends_at, now);
+            if let Some(permit) = self.permits.table.get(renew.permit) {
+                state.health.on_renewal(state.limits.definition(), renew.permit, permit, ends_at, now);
+            }
             if let Some(coalesce_key) = &coalesce_key {
                 state.coalesced.extend(coalesce_key, renew.permit, ends_at + kept_after_lease);
             }
         }
-        self.permits.extend(renew.permit, ends_at);
+        self.permits.table.extend(renew.permit, ends_at);
         // A renewal proves that the worker is alive, even if it has missed heartbeats.
-        self.permits.set_silent_since(renew.permit, None);
+        self.permits.table.set_silent_since(renew.permit, None);
         Ok(CommandOutcome::Renewed(ends_at.since(now)))
     }
 
     /// The permit, if it was ever granted and has not ended.
-    pub(crate) fn live_permit(&self, id: PermitId) -> Result<&Permit, CommandError> {
-        if !self.was_granted(id) {
+    pub(super) fn live_permit(&self, id: PermitId) -> Result<&Permit, CommandError> {
+        if !self.permits.was_granted(id) {
             return Err(CommandError::PermitNotFound);
         }
-        self.permits.live(id, self.now.cluster).ok_or(CommandError::PermitEnded)
+        self.permits.table.live(id, self.now.cluster).ok_or(CommandError::PermitEnded)
     }
 }
 
@@ -79,8 +77,8 @@ fn lease_duration(
     if let Some(lease) = requested.filter(|lease| !(LEASE_MIN..=LEASE_MAX).contains(lease)) {
         return Err(Violation::new("lease", format!("must be {LEASE_MIN} to {LEASE_MAX}, not {lease}")));
     }
-    let limit_indexes = permit.slots.iter().filter_map(|slot| state.position(slot.limit));
-    let enforced = limit_indexes.map(|index| &state.effective.limits[index]).filter(|limit| !limit.shadow);
+    let limit_indexes = permit.slots.iter().filter_map(|slot| state.limits.position(slot.limit));
+    let enforced = limit_indexes.map(|index| &state.definition().limits[index]).filter(|limit| !limit.shadow);
     let mut shortest_default: Option<Nanos> = None;
     for limit in enforced {
         request::check_lease(limit, requested)?;

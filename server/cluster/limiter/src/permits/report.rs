@@ -3,25 +3,26 @@
 //! This file finds out which call the report is about and whether it is a duplicate, and passes it to
 //! `outcome.rs`. If the call had a permit, that permit is in one of three states:
 //!
-//! * *Stored*: `Limiter::permits` has it. It is also *live* until it ends, but may stay stored after its
+//! * *Stored*: the `PermitTable` has it. It is also *live* until it ends, but may stay stored after its
 //!   lease has expired.
 //! * *Recently released*: the resource still has the labels of its call, as a `ReleasedCall`.
 //! * *Forgotten*: only the report describes the call.
 
-use super::store::{record::Permit, released::ReleasedCall};
+use super::{
+    outcome,
+    store::{record::Permit, released::ReleasedCall},
+};
 use crate::{
     Limiter,
-    call::ReportedCall,
-    health::{Gate, calls, feedback},
+    call::{CallLabels, ReportedCall},
+    health::Gate,
     limits::{
-        CallLabels,
         operations::{self, known},
-        request, settle,
+        request,
     },
     model::{
-        CallChange, CallEnd, CallOutcome, CallTarget, CommandError, CommandOutcome, CommandResult,
-        FeedbackRules, Label, LogVersion, Nanos, Pause, PermitId, Report, Resource, ResourceName, Stamp,
-        VendorAnswer, Violation,
+        CallChange, CallEnd, CallOutcome, CommandError, CommandOutcome, CommandResult, Label, LogVersion,
+        Nanos, Pause, Report, Resource, Stamp, VendorAnswer, Violation,
     },
 };
 
@@ -38,10 +39,10 @@ impl Limiter {
         let was_reported = self.check_duplicate_and_record(report)?;
 
         // Describe the call.
-        let stored_permit = report.permit.and_then(|id| self.permits.get(id));
+        let stored_permit = report.permit.and_then(|id| self.permits.table.get(id));
         let log_version = self.log_version;
         let now = self.now;
-        let newest_permit = PermitId(self.permits_granted);
+
         let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
         // Older log versions ignore the report's endpoint.
         let no_endpoint = Label::default();
@@ -52,7 +53,7 @@ impl Limiter {
         };
         let caller = call_labels(report, stored_permit, released.as_ref(), &key, endpoint);
         // Use the cost of a single call, because one permit may cover many calls.
-        let cost = operations::cost_of(&state.effective, caller.operation);
+        let cost = operations::cost_of(state.definition(), caller.operation);
         let call = ReportedCall {
             arrived_within: None,
             key: &key,
@@ -64,38 +65,40 @@ impl Limiter {
             caller,
             id: report.call_id,
             cost,
+            answer: Some(&report.answer),
+            newest_permit: self.permits.last_granted(),
+            is_at_instance: state.origin.template().is_some(),
         };
 
-        self.last_entry.calls.push(statistics(report, &call, now));
+        self.events.calls.push(statistics(report, &call, now));
 
         // Apply the feedback, and reply with the time for which calls like this one must now wait.
-        let answer = Some(&report.answer);
-        let effects =
-            feedback::apply(state, &self.permits, &call, answer, newest_permit, &mut self.last_entry, now);
+        let retries = outcome::apply(state, &self.permits.table, &call, &mut self.events, now);
         let caller = CallLabels { key: &key, ..call.caller };
-        let wait = match calls::for_first_try(state, &caller, now.cluster) {
+        let is_retry = false;
+        let wait = match state.health.gate(state.definition(), &caller, is_retry, now.cluster) {
             Gate::Shut { opens_in: Some(opens_in), .. } => opens_in,
             Gate::Shut { opens_in: None, .. } | Gate::Open => Nanos::ZERO,
         };
-        self.note_circuit_changes(effects.circuit_changes);
-        Ok(CommandOutcome::Reported(wait, effects.retries))
+
+        Ok(CommandOutcome::Reported(wait, retries))
     }
 
     /// Validates a report. If its permit was released recently, returns the labels of that permit's call.
     fn check_report(&self, report: &Report) -> Result<Option<ReleasedCall>, CommandError> {
         check_answer(&report.answer).map_err(CommandError::Invalid)?;
         let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
-        request::check_key(&state.effective, &report.key).map_err(CommandError::Invalid)?;
+        request::check_key(state.definition(), &report.key).map_err(CommandError::Invalid)?;
         // A permit's operation was checked at its grant, so a later redefinition must not invalidate reports
         // about it.
         if report.permit.is_none() {
-            known::check(&state.effective, &report.operation).map_err(CommandError::Invalid)?;
+            known::check(state.definition(), &report.operation).map_err(CommandError::Invalid)?;
         }
-        if report.permit.is_some_and(|permit| !self.was_granted(permit)) {
+        if report.permit.is_some_and(|permit| !self.permits.was_granted(permit)) {
             return Err(CommandError::PermitNotFound);
         }
-        let permit = report.permit.and_then(|id| self.permits.get(id));
-        let released = report.permit.and_then(|id| state.released.get(id)).cloned();
+        let permit = report.permit.and_then(|id| self.permits.table.get(id));
+        let released = report.permit.and_then(|id| state.permits.released.get(id)).cloned();
         if permit.is_some_and(|permit| permit.resource != report.resource) {
             let problem = "is the id of a permit of another resource";
             return Err(CommandError::Invalid(Violation::new("permit_id", problem)));
@@ -123,7 +126,7 @@ impl Limiter {
     /// The API key that the reported call used. The permit's own key takes precedence over the key that the
     /// report names.
     fn reported_key(&self, report: &Report, released: Option<&ReleasedCall>) -> Label {
-        let permit = report.permit.and_then(|id| self.permits.get(id));
+        let permit = report.permit.and_then(|id| self.permits.table.get(id));
         match (permit, released) {
             (Some(permit), _) => permit.key.clone(),
             (None, Some(released)) => released.key.clone(),
@@ -140,22 +143,21 @@ impl Limiter {
         if self.live_permit(id).is_err() {
             return;
         }
-        let Some(debits) = self.permits.debits_mut(id) else { return };
+        let Some(debits) = self.permits.table.debits_mut(id) else { return };
         let Some(state) = self.resources.get_mut(&report.resource) else { return };
-        let memory_before = state.counter_memory();
-        settle::on_report(state, debits, &report.answer, self.log_version, self.now);
-        self.counter_bytes.change(memory_before, state.counter_memory());
+        let memory_before = state.limits.counter_memory();
+        state.limits.settle_early(debits, &report.answer, self.log_version, self.now);
+        self.counter_bytes.change(memory_before, state.limits.counter_memory());
     }
 
     /// Records the report's outcome, and returns whether it was reported before. A stored permit remembers
     /// that itself. For any other permit, the resource's list of recent failures decides.
     fn check_duplicate_and_record(&mut self, report: &Report) -> Result<bool, CommandError> {
         let Some(id) = report.permit else { return Ok(false) };
-        let was_reported_on_permit = self.permits.note_report(id, is_refused_or_failed(report.outcome));
+        let was_reported_on_permit = self.permits.table.note_report(id, is_refused_or_failed(report.outcome));
         let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
-        let is_among_recent_failures =
-            is_refused_or_failed(report.outcome) && state.conditions.check_duplicate_and_record_failure(id);
-        Ok(was_reported_on_permit || (is_among_recent_failures && self.permits.get(id).is_none()))
+        let is_among_recent_failures = is_refused_or_failed(report.outcome) && state.health.on_failure(id);
+        Ok(was_reported_on_permit || (is_among_recent_failures && self.permits.table.get(id).is_none()))
     }
 }
 
@@ -208,13 +210,13 @@ fn statistics(report: &Report, call: &ReportedCall, now: Stamp) -> CallChange {
 
 /// Whether the call was throttled, failed on the server, or timed out. Duplicate reports of these outcomes
 /// are ignored, whereas duplicate reports of a success are not detected.
-pub(crate) fn is_refused_or_failed(outcome: CallOutcome) -> bool {
+pub(super) fn is_refused_or_failed(outcome: CallOutcome) -> bool {
     matches!(outcome, CallOutcome::Throttled | CallOutcome::ServerError | CallOutcome::Timeout)
 }
 
 /// Validates a vendor's response. The API layer has already done so, but the limiter does not trust commands
 /// in the log.
-pub(crate) fn check_answer(answer: &VendorAnswer) -> Result<(), Violation> {
+pub(super) fn check_answer(answer: &VendorAnswer) -> Result<(), Violation> {
     let shortest_wait = Pause::SHORTEST;
     let longest_wait = VendorAnswer::LONGEST_WAIT;
     if let Some(wait) = answer.wait.filter(|wait| !(shortest_wait..=longest_wait).contains(wait)) {
@@ -226,22 +228,4 @@ pub(crate) fn check_answer(answer: &VendorAnswer) -> Result<(), Violation> {
         return Err(Violation::new("limits", problem));
     }
     Ok(())
-}
-
-/// Queries for callers outside the limiter. Applying a report does not use them.
-impl Limiter {
-    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not
-    /// found.
-    pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
-        let resource = match called {
-            CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,
-            CallTarget::Resource { resource, .. } => resource,
-        };
-        self.state_or_template(resource).map(|state| &*state.effective.feedback)
-    }
-
-    /// Whether there is such a resource, or a template that would create it.
-    pub fn has_resource(&self, name: &ResourceName) -> bool {
-        self.state_or_template(name).is_some()
-    }
 }

@@ -5,37 +5,15 @@
 //! These commands only reschedule the freeing of slots. The permit can be renewed and released until its
 //! lease ends, because its worker may only be busy.
 
-use super::store::Permits;
+use super::{replay, store::PermitTable, unanswered::estimate_end};
 use crate::{
     Limiter,
     limits::LimitId,
-    model::{
-        ClusterTime, CommandError, CommandOutcome, CommandResult, LogVersion, Nanos, PermitId, SessionId,
-        TokenId, session,
-    },
+    model::{ClusterTime, CommandError, CommandOutcome, CommandResult, LogVersion, PermitId},
     resource::ResourceState,
 };
 
 impl Limiter {
-    /// Whether the permit's slots should be reclaimed if `session` stops sending heartbeats. A permit belongs
-    /// to the session if its request id starts with the session's id, and comes from the same `team`.
-    pub fn follows_session(&self, id: PermitId, team: Option<TokenId>, session: &SessionId) -> bool {
-        let Some(permit) = self.permits.live(id, self.now.cluster) else { return false };
-        let Some(request_id) = &permit.request_id else { return false };
-        // Exclude coalesced calls. Their lease also acts as a lock, which keeps identical requests from
-        // repeating the call.
-        let has_only_slots = permit.leased && !permit.slots.is_empty() && permit.coalesce_key.is_none();
-        has_only_slots && request_id.token() == team && request_id.as_str().starts_with(session.as_str())
-    }
-
-    /// How much time the worker has left to send the permit's call. The deadline is the time of the grant
-    /// plus the resource's dispatch tolerance, or plus [`session::SEND_WITHIN`] if that is longer.
-    pub fn time_to_send(&self, id: PermitId) -> Option<Nanos> {
-        let permit = self.permits.get(id)?;
-        let tolerance = self.resources.get(&permit.resource)?.effective.dispatch_tolerance;
-        Some((permit.granted_at + tolerance.max(session::SEND_WITHIN)).since(self.now.cluster))
-    }
-
     /// Counts the permit's call as unanswered. Its slots stay taken for the limit's `unanswered_hold`, or
     /// else until the lease ends. If the permit `is_unused`, an estimate replaces the lease. Each slot stays
     /// taken for at least the limit's `quarantine` setting, a safety delay.
@@ -45,23 +23,23 @@ impl Limiter {
         let state = self.resources.get_mut(&permit.resource).ok_or(CommandError::PermitEnded)?;
         let mut keeps_lease = false;
         let probable_end = if self.log_version < LogVersion::UNANSWERED_CALLS_KEEP_THEIR_LEASE {
-            state.guess_end_of_silent_call(&permit, self.log_version, now)
+            replay::guess_end_of_silent_call(state, &permit, self.log_version, now)
         } else if is_unused {
             // A worker that is only cut off may have sent the call after all, up to its deadline.
-            state.estimate_end(&permit, now, permit.granted_at)
+            estimate_end(state, &permit, now, permit.granted_at)
         } else {
             keeps_lease = true;
             None
         };
         if self.log_version >= LogVersion::SLOTS_OUTLAST_THEIR_WORKER {
-            self.permits.note_silence(id, keeps_lease);
+            self.permits.table.note_silence(id, keeps_lease);
         }
         // Add the rest of the dispatch tolerance, because the worker may wake up and still send
         // the call.
-        let time_left_to_send = (permit.granted_at + state.effective.dispatch_tolerance).since(now);
-        self.permits.set_silent_since(id, Some(now));
-        for slot in self.permits.slots_mut(id).into_iter().flatten() {
-            let Some(settings) = state.concurrency_limit_of(slot) else { continue };
+        let time_left_to_send = (permit.granted_at + state.definition().dispatch_tolerance).since(now);
+        self.permits.table.set_silent_since(id, Some(now));
+        for slot in self.permits.table.slots_mut(id).into_iter().flatten() {
+            let Some(settings) = state.limits.concurrency_limit_of(slot) else { continue };
             // Normally, the slot stays taken for `kept_for` after the lease ends.
             let regular_free_at = permit.ends_at + slot.kept_for;
             let call_end = match settings.unanswered_hold {
@@ -74,22 +52,22 @@ impl Limiter {
             // Keep the permit's record until the slot is free, because `unanswered_hold` can outlast the
             // lease.
             slot.kept_for = slot.kept_for.max(free_at.since(permit.ends_at));
-            state.keep_until(id, slot, free_at);
+            state.limits.keep_until(id, slot, free_at);
         }
         Ok(CommandOutcome::Marked)
     }
 
     /// Records that the permit's worker is alive. Its call then keeps its slots for its whole lease again.
     pub(crate) fn mark_alive(&mut self, id: PermitId) -> CommandResult {
-        if self.permits.confirm_cancellation(id, &mut self.resources, self.now.cluster) {
+        if self.permits.table.confirm_cancellation(id, &mut self.resources, self.now.cluster) {
             return Ok(CommandOutcome::Marked);
         }
         self.count_again(id);
         let permit = self.live_permit(id)?.clone();
         let state = self.resources.get_mut(&permit.resource).ok_or(CommandError::PermitEnded)?;
-        self.permits.set_silent_since(id, None);
+        self.permits.table.set_silent_since(id, None);
         for slot in &permit.slots {
-            state.keep_until(id, slot, slot.free_at(permit.ends_at));
+            state.limits.keep_until(id, slot, slot.free_at(permit.ends_at));
         }
         Ok(CommandOutcome::Marked)
     }
@@ -97,37 +75,37 @@ impl Limiter {
     /// Replaces the slots that a permit has lost while its worker was silent. The call is running at the
     /// vendor, so it counts even above the limit.
     pub(crate) fn count_again(&mut self, id: PermitId) {
-        let Some(permit) = self.permits.live(id, self.now.cluster) else { return };
+        let Some(permit) = self.permits.table.live(id, self.now.cluster) else { return };
         if permit.silent_since.is_none() || self.log_version < LogVersion::SLOTS_OUTLAST_THEIR_WORKER {
             return;
         }
         let Some(state) = self.resources.get_mut(&permit.resource) else { return };
         let granted_at = permit.granted_at;
         let lease_end = permit.ends_at;
-        let memory_before = state.counter_memory();
-        for slot in self.permits.slots_mut(id).into_iter().flatten() {
+        let memory_before = state.limits.counter_memory();
+        for slot in self.permits.table.slots_mut(id).into_iter().flatten() {
             let free_at = slot.free_at(lease_end);
-            state.replace_lost_slots(id, slot, granted_at, free_at);
+            state.limits.replace_lost_slots(id, slot, granted_at, free_at);
         }
-        self.counter_bytes.change(memory_before, state.counter_memory());
+        self.counter_bytes.change(memory_before, state.limits.counter_memory());
     }
 }
 
 /// Frees the slots of `limit` that silent workers hold, because an operator knows that their calls have
 /// ended. A call counts again if its worker returns.
-pub(crate) fn free_silent_slots(
+pub(super) fn free_silent_slots(
     state: &mut ResourceState,
-    permits: &Permits,
+    permits: &PermitTable,
     limit: LimitId,
     now: ClusterTime,
 ) {
-    let ids: Vec<_> = state.leased.iter().map(|(id, ())| *id).collect();
+    let ids: Vec<_> = state.permits.leased.iter().map(|(id, ())| *id).collect();
     for id in ids {
         let Some(permit) = permits.live(id, now).filter(|permit| permit.silent_since.is_some()) else {
             continue;
         };
         for slot in permit.slots.iter().filter(|slot| slot.limit == limit) {
-            state.keep_until(id, slot, now);
+            state.limits.keep_until(id, slot, now);
         }
     }
 }

@@ -1,12 +1,13 @@
-//! The events of the last applied entry, for the node's log output and the call history. They are not part of
-//! the state: equality ignores them, and clones start without them.
+//! Turns grants and releases into events for the statistics of calls and quotas.
 
-use super::{expire::ExpiredLease, report::is_refused_or_failed, store::record::Permit};
+use super::{report::is_refused_or_failed, store::record::Permit};
 use crate::{
-    limits::{CallLabels, Demand, UncountedLimit},
+    apply::Events,
+    call::CallLabels,
+    limits::Demand,
     model::{
-        Acquire, CallChange, CallEnd, CallEvent, CallOutcome, CircuitChange, ClusterTime, Limit, LogVersion,
-        Nanos, QuotaChange, Release, Resource, ResourceName, Scope,
+        Acquire, CallChange, CallEnd, CallOutcome, ClusterTime, Limit, LogVersion, Nanos, QuotaChange,
+        Release, Resource, Scope,
     },
     resource::ResourceState,
 };
@@ -14,41 +15,10 @@ use crate::{
 /// The cost that the statistics assume if no limit has recorded the cost of a call.
 const DEFAULT_COST: u64 = 1;
 
-#[derive(Debug, Default)]
-pub(crate) struct LastEntry {
-    /// The circuit breakers that the log entry opened or closed.
-    pub circuit_changes: Vec<CircuitChange>,
-    /// The log entry's changes to the statistics of vendor calls.
-    pub calls: Vec<CallChange>,
-    /// The changes to each consumer's use of quotas, which are resource-wide limits that take at least a day
-    /// to refill.
-    pub quotas: Vec<QuotaChange>,
-    /// The grants and the outcomes of calls, from which the leader's controller infers pauses and reduced
-    /// rates.
-    pub call_events: Vec<CallEvent>,
-    /// The limits that need a warning, because calls state no amount for their dimension, such as LLM tokens.
-    pub uncounted: Vec<UncountedLimit>,
-    /// The instances that were updated to match their template, or were removed.
-    pub changed_instances: Vec<ResourceName>,
-    /// The leases that ran out while their calls may have been running.
-    pub expired_leases: Vec<ExpiredLease>,
-}
-
-impl LastEntry {
-    /// Clears the events for the next entry, keeping the allocations.
-    pub fn clear(&mut self) {
-        self.circuit_changes.clear();
-        self.calls.clear();
-        self.quotas.clear();
-        self.call_events.clear();
-        self.uncounted.clear();
-        self.changed_instances.clear();
-        self.expired_leases.clear();
-    }
-
+impl Events {
     /// Counts a granted call. Consecutive grants for the same resource, consumer and endpoint share a change,
     /// so that the statistics look up their names once for a whole batch.
-    pub fn record_granted_call(
+    pub(super) fn record_granted_call(
         &mut self,
         acquire: &Acquire,
         definition: &Resource,
@@ -84,7 +54,7 @@ impl LastEntry {
 
     /// Notes the amounts that a grant takes from quotas. Each demand is the amount that the request needs
     /// from one limit.
-    pub fn record_quota_usage(
+    pub(super) fn record_quota_usage(
         &mut self,
         acquire: &Acquire,
         definition: &Resource,
@@ -107,19 +77,19 @@ impl LastEntry {
 
     /// Subtracts a permit's debits from the quota statistics, before its release corrects them to the actual
     /// cost.
-    pub fn subtract_from_quotas(&mut self, state: &ResourceState, permit: &Permit) {
+    pub(super) fn subtract_from_quotas(&mut self, state: &ResourceState, permit: &Permit) {
         self.change_quotas(state, permit, -1);
     }
 
     /// Adds a permit's corrected debits to the quota statistics.
-    pub fn add_to_quotas(&mut self, state: &ResourceState, permit: &Permit) {
+    pub(super) fn add_to_quotas(&mut self, state: &ResourceState, permit: &Permit) {
         self.change_quotas(state, permit, 1);
     }
 
     fn change_quotas(&mut self, state: &ResourceState, permit: &Permit, sign: i64) {
         for debited in &permit.debits {
-            if let Some(position) = state.position(debited.limit)
-                && let limit = &state.effective.limits[position]
+            if let Some(position) = state.limits.position(debited.limit)
+                && let limit = &state.definition().limits[position]
                 && is_quota(limit)
             {
                 self.quotas.push(QuotaChange {
@@ -133,20 +103,6 @@ impl LastEntry {
     }
 }
 
-impl Clone for LastEntry {
-    fn clone(&self) -> LastEntry {
-        LastEntry::default()
-    }
-}
-
-impl PartialEq for LastEntry {
-    fn eq(&self, _: &LastEntry) -> bool {
-        true
-    }
-}
-
-impl Eq for LastEntry {}
-
 /// The cost that a grant debits, read from its first rate limit without a dimension.
 fn granted_cost(definition: &Resource, demands: &[Demand]) -> u64 {
     let debits_plain_cost = |demand: &&Demand| {
@@ -158,7 +114,7 @@ fn granted_cost(definition: &Resource, demands: &[Demand]) -> u64 {
 
 /// The change to the statistics of vendor calls when a permit is released. The permit's debits must already
 /// be corrected.
-pub(crate) fn released_call(
+pub(super) fn released_call(
     state: &ResourceState,
     permit: &Permit,
     cost_at_grant: u64,
@@ -197,10 +153,10 @@ fn returns_unused_permit(release: &Release, log_version: LogVersion) -> bool {
 }
 
 /// The cost that a permit debited, read from its first rate limit without a dimension.
-pub(crate) fn debited_cost(state: &ResourceState, permit: &Permit) -> u64 {
+pub(super) fn debited_cost(state: &ResourceState, permit: &Permit) -> u64 {
     for debited in &permit.debits {
-        if let Some(index) = state.position(debited.limit)
-            && state.effective.limits[index].dimension.is_none()
+        if let Some(index) = state.limits.position(debited.limit)
+            && state.definition().limits[index].dimension.is_none()
         {
             return debited.debit.amount();
         }
@@ -209,7 +165,7 @@ pub(crate) fn debited_cost(state: &ResourceState, permit: &Permit) -> u64 {
 }
 
 /// Whether the call was sent and did not succeed.
-pub(crate) fn is_failure(outcome: CallOutcome) -> bool {
+pub(super) fn is_failure(outcome: CallOutcome) -> bool {
     match outcome {
         CallOutcome::Throttled
         | CallOutcome::ClientError

@@ -11,18 +11,20 @@
 //! next retry waits while it holds [`TRIES_MAX`] of them.
 
 use super::{
+    ResourcePermits,
     expire::ExpiredLease,
+    replay,
     store::{
-        Permits,
+        PermitTable,
         record::{Permit, PermitSlot},
     },
 };
 use crate::{
     Limiter,
-    limits::{CallLabels, LimitId},
+    call::CallLabels,
+    limits::LimitId,
     model::{
-        Acquire, CallId, CallOutcome, ClusterTime, Concurrency, LogVersion, Nanos, PermitId, Release, Report,
-        Stamp, session,
+        Acquire, CallId, CallOutcome, ClusterTime, LogVersion, Nanos, PermitId, Release, Report, session,
     },
     resource::ResourceState,
 };
@@ -52,33 +54,21 @@ impl KeptSlots {
     pub(crate) fn includes(self, state: &ResourceState, slot: &PermitSlot) -> bool {
         match self {
             KeptSlots::None => false,
-            KeptSlots::WithHold => state.configured_keep_time(slot).is_some(),
+            KeptSlots::WithHold => state.limits.configured_keep_time(slot).is_some(),
             KeptSlots::All => true,
         }
     }
 }
 
-/// When the limit's `unanswered_hold` ends for a permit that is granted or renewed `now`.
-pub(crate) fn end_of_hold(
-    settings: &Concurrency,
-    log_version: LogVersion,
-    now: ClusterTime,
-) -> Option<ClusterTime> {
-    if log_version < LogVersion::HOLDS_COVER_ALL_RUNNING_CALLS {
-        return None;
-    }
-    Some(now + settings.unanswered_hold?)
-}
-
 impl Limiter {
     /// Whether the release says that its call got no response.
-    pub(crate) fn is_unanswered(&self, release: &Release) -> bool {
+    pub(super) fn is_unanswered(&self, release: &Release) -> bool {
         // Log versions before 5 always free the slots.
         release.unanswered && self.log_version >= LogVersion::UNANSWERED_CALLS_KEEP_SLOTS
     }
 
     /// Decides which of the permit's slots stay taken after this release.
-    pub(crate) fn kept_slots(&self, release: &Release, permit: &Permit) -> KeptSlots {
+    pub(super) fn kept_slots(&self, release: &Release, permit: &Permit) -> KeptSlots {
         if !permit.leased {
             return KeptSlots::None;
         }
@@ -99,52 +89,52 @@ impl Limiter {
     }
 
     /// Remembers a 504 that is reported for a permit, so that its release keeps the slots too.
-    pub(crate) fn note_reported_504(&mut self, report: &Report) {
+    pub(super) fn note_reported_504(&mut self, report: &Report) {
         if self.log_version >= LogVersion::HOLDS_COVER_ALL_RUNNING_CALLS
             && report.answer.status == GATEWAY_TIMEOUT
             && let Some(id) = report.permit
         {
-            self.permits.note_504(id);
+            self.permits.table.note_504(id);
         }
     }
 
     /// Stores a released permit as ended, and keeps each of its slots while the vendor may be working on the
     /// call.
-    pub(crate) fn keep_slots(&mut self, release: &Release, mut permit: Permit) {
+    pub(super) fn keep_slots(&mut self, release: &Release, mut permit: Permit) {
         let id = release.permit;
         let now = self.now.cluster;
         let Some(state) = self.resources.get_mut(&permit.resource) else { return };
-        let is_estimated = release.interrupted && !state.has_outlived_longest_call(&permit, now);
+        let is_estimated = release.interrupted && !has_outlived_longest_call(state, &permit, now);
         // `None` stands for the end of the lease.
         let probable_end = if self.log_version < LogVersion::UNANSWERED_CALLS_KEEP_THEIR_LEASE {
-            state.guess_end_of_released_call(&mut permit, release, self.log_version, now)
+            replay::guess_end_of_released_call(state, &mut permit, release, self.log_version, now)
         } else if is_estimated {
             permit.keeps_lease = false;
-            state.estimate_end(&permit, permit.granted_at, now)
+            estimate_end(state, &permit, permit.granted_at, now)
         } else {
             permit.keeps_lease = true;
             None
         };
         // A caller that has waited for the response until the end of its lease releases the permit just then.
         if release.unanswered && permit.keeps_lease && permit.ends_at.since(now) < JITTER {
-            self.last_entry.expired_leases.push(ExpiredLease::of(id, &permit, true));
+            self.events.expired_leases.push(ExpiredLease::of(id, &permit, true));
         }
         // Find the latest time at which the call reached the vendor. Ignore `arrived_within` if the client
         // got its permit only by repeating its request, because it may then have started measuring too late.
         let arrived_by = match release.arrived_within {
-            Some(within) if !self.request_ids.was_replayed(id) => now.min(permit.granted_at + within),
+            Some(within) if !self.permits.request_ids.was_replayed(id) => now.min(permit.granted_at + within),
             _ => now,
         };
         for slot in &mut permit.slots {
             let regular_free_at = permit.ends_at + slot.kept_for;
-            let free_at = match state.configured_keep_time(slot) {
+            let free_at = match state.limits.configured_keep_time(slot) {
                 Some(configured) => arrived_by + configured,
                 None => probable_end.map_or(regular_free_at, |end| end.min(regular_free_at)),
             };
             // Measure from now, which becomes the end of the permit below.
             slot.kept_for = free_at.since(now);
             slot.hold_ends_at = None;
-            state.keep_until(id, slot, now + slot.kept_for);
+            state.limits.keep_until(id, slot, now + slot.kept_for);
         }
         // Store the permit as ended. Clear its coalesce key, because an identical request may now make the
         // call.
@@ -155,15 +145,15 @@ impl Limiter {
         // A call that got a 504 is no unanswered try, so its retries do not wait for this permit.
         permit.call_id = if release.unanswered { release.call_id.or(permit.call_id) } else { None };
         // `leased` lists the permits that hold slots, so it includes this ended permit.
-        state.leased.insert(id, ());
-        state.remember_try(id, permit.call_id);
-        self.permits.insert_ended(id, permit);
+        state.permits.leased.insert(id, ());
+        state.permits.remember_try(id, permit.call_id);
+        self.permits.table.insert_ended(id, permit);
     }
 
     /// Handles a report that a try has timed out or was cancelled, while the worker keeps the permit to wait
     /// for a late response. The lease may expire without a release, so the limit's `unanswered_hold` starts
     /// now.
-    pub(crate) fn note_unanswered_report(&mut self, report: &Report) {
+    pub(super) fn note_unanswered_report(&mut self, report: &Report) {
         let now = self.now.cluster;
         let is_unanswered = matches!(report.outcome, CallOutcome::Timeout | CallOutcome::Unknown)
             && self.log_version >= LogVersion::UNANSWERED_CALLS_KEEP_SLOTS;
@@ -171,7 +161,7 @@ impl Limiter {
             return;
         }
         let Some(id) = report.permit else { return };
-        let Some(permit) = self.permits.live(id, now) else { return };
+        let Some(permit) = self.permits.table.live(id, now) else { return };
         if !permit.leased || permit.slots.is_empty() {
             return;
         }
@@ -182,20 +172,14 @@ impl Limiter {
         if let Some(call) = report.call_id
             && permit.call_id.is_none()
         {
-            state.remember_try(id, Some(call));
-            self.permits.note_call(id, call);
+            state.permits.remember_try(id, Some(call));
+            self.permits.table.note_call(id, call);
         }
-        for slot in self.permits.slots_mut(id).into_iter().flatten() {
-            let Some(configured) = state.configured_keep_time(slot) else { continue };
+        for slot in self.permits.table.slots_mut(id).into_iter().flatten() {
+            let Some(configured) = state.limits.configured_keep_time(slot) else { continue };
             slot.kept_for = slot.kept_for.max((now + configured).since(lease_end));
-            state.keep_until(id, slot, slot.free_at(lease_end));
+            state.limits.keep_until(id, slot, slot.free_at(lease_end));
         }
-    }
-
-    /// Whether the request is a retry that must wait for its call's earlier tries. A copy from
-    /// [`dry_run`](Self::dry_run) cannot answer this, because it has no earlier permits.
-    pub fn waits_for_tries(&self, stamp: Stamp, acquire: &Acquire) -> bool {
-        self.retry_waits_for(acquire, self.now.max(stamp).cluster).is_some()
     }
 
     /// Returns how long a retry must wait, at most, for earlier tries of its call to free their slots. `None`
@@ -207,8 +191,8 @@ impl Limiter {
         let mut times_left = Vec::new();
         for name in acquire.resources() {
             let Some(state) = self.resources.get(name) else { continue };
-            for id in state.tries(call) {
-                let Some(permit) = self.permits.get(id) else { continue };
+            for id in state.permits.tries(call) {
+                let Some(permit) = self.permits.table.get(id) else { continue };
                 let left = permit.reclaimed_at().since(now);
                 // Count only the tries of the requesting team, because identical calls of different teams
                 // have the same call id.
@@ -229,8 +213,8 @@ impl Limiter {
 /// Frees the slots of interrupted calls and unused permits sooner, if possible. Runs once the resource has
 /// served enough calls for a first estimate of their duration, which was missing when those slots were
 /// scheduled to be freed.
-pub(crate) fn apply_first_estimate(state: &mut ResourceState, permits: &mut Permits, now: ClusterTime) {
-    let ids: Vec<_> = state.leased.iter().map(|(id, ())| *id).collect();
+pub(super) fn apply_first_estimate(state: &mut ResourceState, permits: &mut PermitTable, now: ClusterTime) {
+    let ids: Vec<_> = state.permits.leased.iter().map(|(id, ())| *id).collect();
     for id in ids {
         let Some(permit) = permits.get(id).filter(|permit| !permit.keeps_lease) else { continue };
         if let Some(silent_since) = permit.silent_since {
@@ -244,10 +228,11 @@ pub(crate) fn apply_first_estimate(state: &mut ResourceState, permits: &mut Perm
 
 /// Applies the new estimate to a permit that was released without a response. `usual_keep_time` estimates the
 /// whole duration of a call from the age at which it became unanswered.
-fn revise_unanswered(state: &mut ResourceState, permits: &mut Permits, id: PermitId, now: ClusterTime) {
+fn revise_unanswered(state: &mut ResourceState, permits: &mut PermitTable, id: PermitId, now: ClusterTime) {
     let Some(permit) = permits.get(id) else { return };
     let age_at_release = permit.ends_at.since(permit.granted_at);
     let Some(call_duration) = state
+        .permits
         .durations
         .usual_keep_time(CallLabels::from_permit(permit).operation_or_endpoint(), age_at_release)
     else {
@@ -255,16 +240,16 @@ fn revise_unanswered(state: &mut ResourceState, permits: &mut Permits, id: Permi
     };
     let mut call_end = now.max(permit.granted_at + call_duration);
     if permit.ends_if_alive.is_some() {
-        call_end = call_end.max(state.end_of_longest_call(permit, permit.ends_at).unwrap_or(now));
+        call_end = call_end.max(end_of_longest_call(state, permit, permit.ends_at).unwrap_or(now));
     }
     shorten_keep_times(state, permits, id, call_end);
 }
 
 /// Frees the slots of a permit that was released without a response by `call_end`, unless `unanswered_hold`
 /// is set.
-pub(crate) fn shorten_keep_times(
+pub(super) fn shorten_keep_times(
     state: &mut ResourceState,
-    permits: &mut Permits,
+    permits: &mut PermitTable,
     id: PermitId,
     call_end: ClusterTime,
 ) {
@@ -272,29 +257,29 @@ pub(crate) fn shorten_keep_times(
     let kept_for = call_end.since(permit.ends_at);
     let mut slots = permit.slots.clone();
     for slot in &mut slots {
-        if kept_for < slot.kept_for && state.configured_keep_time(slot).is_none() {
+        if kept_for < slot.kept_for && state.limits.configured_keep_time(slot).is_none() {
             slot.kept_for = kept_for;
-            state.keep_until(id, slot, permit.ends_at + kept_for);
+            state.limits.keep_until(id, slot, permit.ends_at + kept_for);
         }
     }
     permits.replace_slots(id, slots);
 }
 
 /// Frees the slots of `limit` that ended permits keep, because an operator knows that their calls have ended.
-pub(crate) fn free_kept_slots(
+pub(super) fn free_kept_slots(
     state: &mut ResourceState,
-    permits: &mut Permits,
+    permits: &mut PermitTable,
     limit: LimitId,
     now: ClusterTime,
 ) {
-    let ids: Vec<_> = state.leased.iter().map(|(id, ())| *id).collect();
+    let ids: Vec<_> = state.permits.leased.iter().map(|(id, ())| *id).collect();
     for id in ids {
         let Some(permit) = permits.get(id).filter(|permit| permit.ends_at <= now) else { continue };
         let mut slots = permit.slots.clone();
         for slot in slots.iter_mut().filter(|slot| slot.limit == limit) {
             slot.kept_for = slot.kept_for.min(now.since(permit.ends_at));
             slot.hold_ends_at = None;
-            state.keep_until(id, slot, slot.free_at(permit.ends_at));
+            state.limits.keep_until(id, slot, slot.free_at(permit.ends_at));
         }
         permits.replace_slots(id, slots);
     }
@@ -310,112 +295,25 @@ fn revise_silent(
 ) {
     let operation_or_endpoint = CallLabels::from_permit(permit).operation_or_endpoint();
     let Some(call_duration) =
-        state.durations.usual_keep_time(operation_or_endpoint, silent_since.since(permit.granted_at))
+        state.permits.durations.usual_keep_time(operation_or_endpoint, silent_since.since(permit.granted_at))
     else {
         return;
     };
-    let call_end = now.max(permit.granted_at + state.effective.dispatch_tolerance + call_duration);
-    let call_end = call_end.max(state.end_of_longest_call(permit, now).unwrap_or(now));
+    let call_end = now.max(permit.granted_at + state.definition().dispatch_tolerance + call_duration);
+    let call_end = call_end.max(end_of_longest_call(state, permit, now).unwrap_or(now));
     for slot in &permit.slots {
         let Some(settings) =
-            state.concurrency_limit_of(slot).filter(|settings| settings.unanswered_hold.is_none())
+            state.limits.concurrency_limit_of(slot).filter(|settings| settings.unanswered_hold.is_none())
         else {
             continue;
         };
         // The quarantine is the extra time for which a slot stays taken if its permit is never released.
         let free_at = call_end.max(silent_since + settings.quarantine);
-        state.change_slots(slot, |slots, index| {
-            // Only ever free the slot sooner.
-            if slots.get(index).is_some_and(|held| free_at < held.reclaim_at) {
-                slots.set_reclaim_at(index, id, free_at);
-            }
-        });
+        state.limits.free_by(id, slot, free_at);
     }
 }
 
-impl ResourceState {
-    /// Estimates when a call has ended that was sent by `sent_by`, and had no response at `running_at`. The
-    /// estimate covers the longest call of the last day. `None` stands for the end of the lease.
-    pub(crate) fn estimate_end(
-        &mut self,
-        permit: &Permit,
-        sent_by: ClusterTime,
-        running_at: ClusterTime,
-    ) -> Option<ClusterTime> {
-        let end = self.end_by_recent_calls(permit, running_at)?;
-        Some(end.max(self.end_of_longest_call(permit, sent_by).unwrap_or(end)))
-    }
-
-    /// Whether the call is twice as old as the longest call of the last day, which then says nothing about
-    /// it.
-    fn has_outlived_longest_call(&self, permit: &Permit, now: ClusterTime) -> bool {
-        let longest = self.durations.longest_of_day(CallLabels::from_permit(permit).operation_or_endpoint());
-        longest.is_some_and(|longest| now.since(permit.granted_at) > JITTER.max(longest + longest))
-    }
-
-    /// When a call that had no response at `running_at` has probably ended, judging by recent calls.
-    pub(crate) fn end_by_recent_calls(
-        &mut self,
-        permit: &Permit,
-        running_at: ClusterTime,
-    ) -> Option<ClusterTime> {
-        let action = CallLabels::from_permit(permit).operation_or_endpoint();
-        let age = running_at.since(permit.granted_at);
-        if !self.durations.has_outlived_recent_calls(action, age)
-            && let Some(keep_time) = self.durations.usual_keep_time(action, age)
-        {
-            return Some(permit.granted_at + keep_time);
-        }
-        self.record_unanswered(permit, Nanos::ZERO, running_at)
-    }
-
-    /// Records a call for which recent calls are no measure, and returns when it has probably ended. It takes
-    /// `at_least` that long from its grant.
-    pub(crate) fn record_unanswered(
-        &mut self,
-        permit: &Permit,
-        at_least: Nanos,
-        running_at: ClusterTime,
-    ) -> Option<ClusterTime> {
-        let settings = permit.slots.iter().filter_map(|slot| self.concurrency_limit_of(slot));
-        let fewest_slots = settings.map(|settings| settings.slots).min().unwrap_or(0);
-        self.durations.record_unanswered(
-            CallLabels::from_permit(permit).operation_or_endpoint(),
-            permit.granted_at,
-            permit.reclaimed_at(),
-            fewest_slots,
-            at_least,
-            running_at,
-        )
-    }
-
-    /// When the permit's call ends if it was sent by `sent_by`, and is as long as the longest call of the
-    /// last day.
-    pub(crate) fn end_of_longest_call(&self, permit: &Permit, sent_by: ClusterTime) -> Option<ClusterTime> {
-        let action = CallLabels::from_permit(permit).operation_or_endpoint();
-        let deadline = permit.granted_at + self.effective.dispatch_tolerance.max(session::SEND_WITHIN);
-        let longest = self.durations.longest_of_day(action)?;
-        Some(sent_by.min(deadline) + longest)
-    }
-
-    /// The settings of the concurrency limit that the slot belongs to. `None` if the limit was removed.
-    pub(crate) fn concurrency_limit_of(&self, slot: &PermitSlot) -> Option<&Concurrency> {
-        self.counter_params(self.position(slot.limit)?).kind.concurrency()
-    }
-
-    /// The limit's `unanswered_hold` setting. If it is set, it replaces every estimate of the call's
-    /// duration.
-    fn configured_keep_time(&self, slot: &PermitSlot) -> Option<Nanos> {
-        self.concurrency_limit_of(slot)?.unanswered_hold
-    }
-
-    /// Sets the time at which the permit's slot is reclaimed, which may be earlier or later than before.
-    pub(crate) fn keep_until(&mut self, id: PermitId, slot: &PermitSlot, until: ClusterTime) {
-        self.change_slots(slot, |slots, index| {
-            slots.set_reclaim_at(index, id, until);
-        });
-    }
-
+impl ResourcePermits {
     /// Counts the permit among the unanswered tries of its call, if the call has an id.
     fn remember_try(&mut self, id: PermitId, call: Option<CallId>) {
         if let Some(call) = call {
@@ -424,7 +322,7 @@ impl ResourceState {
     }
 
     /// Stops counting a permit that is released or forgotten among the unanswered tries of its call.
-    pub(crate) fn forget_try(&mut self, id: PermitId, permit: &Permit) {
+    pub(super) fn forget_try(&mut self, id: PermitId, permit: &Permit) {
         if let Some(call) = permit.call_id {
             self.unanswered.remove(&(call, id));
         }
@@ -436,4 +334,73 @@ impl ResourceState {
         let later = self.unanswered.iter_after(Some(&(call, PermitId(0))));
         later.map(|(key, ())| *key).take_while(move |(other, _)| *other == call).map(|(_, id)| id)
     }
+}
+
+/// Estimates when a call has ended that was sent by `sent_by`, and had no response at `running_at`. The
+/// estimate covers the longest call of the last day. `None` stands for the end of the lease.
+pub(super) fn estimate_end(
+    state: &mut ResourceState,
+    permit: &Permit,
+    sent_by: ClusterTime,
+    running_at: ClusterTime,
+) -> Option<ClusterTime> {
+    let end = end_by_recent_calls(state, permit, running_at)?;
+    Some(end.max(end_of_longest_call(state, permit, sent_by).unwrap_or(end)))
+}
+
+/// Whether the call is twice as old as the longest call of the last day, which then says nothing about
+/// it.
+fn has_outlived_longest_call(state: &ResourceState, permit: &Permit, now: ClusterTime) -> bool {
+    let longest =
+        state.permits.durations.longest_of_day(CallLabels::from_permit(permit).operation_or_endpoint());
+    longest.is_some_and(|longest| now.since(permit.granted_at) > JITTER.max(longest + longest))
+}
+
+/// When a call that had no response at `running_at` has probably ended, judging by recent calls.
+pub(super) fn end_by_recent_calls(
+    state: &mut ResourceState,
+    permit: &Permit,
+    running_at: ClusterTime,
+) -> Option<ClusterTime> {
+    let action = CallLabels::from_permit(permit).operation_or_endpoint();
+    let age = running_at.since(permit.granted_at);
+    if !state.permits.durations.has_outlived_recent_calls(action, age)
+        && let Some(keep_time) = state.permits.durations.usual_keep_time(action, age)
+    {
+        return Some(permit.granted_at + keep_time);
+    }
+    record_unanswered(state, permit, Nanos::ZERO, running_at)
+}
+
+/// Records a call for which recent calls are no measure, and returns when it has probably ended. It takes
+/// `at_least` that long from its grant.
+pub(super) fn record_unanswered(
+    state: &mut ResourceState,
+    permit: &Permit,
+    at_least: Nanos,
+    running_at: ClusterTime,
+) -> Option<ClusterTime> {
+    let settings = permit.slots.iter().filter_map(|slot| state.limits.concurrency_limit_of(slot));
+    let fewest_slots = settings.map(|settings| settings.slots).min().unwrap_or(0);
+    state.permits.durations.record_unanswered(
+        CallLabels::from_permit(permit).operation_or_endpoint(),
+        permit.granted_at,
+        permit.reclaimed_at(),
+        fewest_slots,
+        at_least,
+        running_at,
+    )
+}
+
+/// When the permit's call ends if it was sent by `sent_by`, and is as long as the longest call of the
+/// last day.
+pub(super) fn end_of_longest_call(
+    state: &ResourceState,
+    permit: &Permit,
+    sent_by: ClusterTime,
+) -> Option<ClusterTime> {
+    let action = CallLabels::from_permit(permit).operation_or_endpoint();
+    let deadline = permit.granted_at + state.definition().dispatch_tolerance.max(session::SEND_WITHIN);
+    let longest = state.permits.durations.longest_of_day(action)?;
+    Some(sent_by.min(deadline) + longest)
 }

@@ -4,7 +4,6 @@
 use crate::{
     Limiter,
     catalog::Resources,
-    collections::Shared,
     model::{Acquire, Command, CommandResult, Release, ResourceName, Stamp},
 };
 
@@ -14,17 +13,13 @@ impl Limiter {
     /// are copied only when they change.
     pub fn dry_run(&self, name: &ResourceName) -> Option<Limiter> {
         let state = self.resources.get(name)?;
-        let mut resources = Resources::default();
-        resources.insert(Shared::new(state.without_permits()));
-        Some(Limiter {
-            now: self.now,
-            permits_granted: self.permits_granted,
-            resources,
-            counter_bytes: self.counter_bytes.without_teams(),
-            last_before_teams: self.last_before_teams,
-            last_token_before_teams: self.last_token_before_teams,
-            ..Limiter::new(self.log_version)
-        })
+        let mut copy = Limiter::new(self.log_version);
+        copy.now = self.now;
+        copy.resources = Resources::of(state.without_permits());
+        copy.permits = self.permits.without_records();
+        copy.catalog = self.catalog.only_teams();
+        copy.counter_bytes = self.counter_bytes.without_teams();
+        Some(copy)
     }
 
     /// Whether an open permit was granted under the request's id, so that the request will be replayed and
@@ -46,13 +41,12 @@ impl Limiter {
     pub fn dry_run_release(&mut self, stamp: Stamp, command: &Command, original: &Limiter) {
         let (Command::GiveBack(id) | Command::Release(Release { permit: id, .. })) = command else { return };
         // Ignore a `GiveBack` if a retried request has since received the permit, as the real limiter will.
-        let is_kept = matches!(command, Command::GiveBack(_)) && original.request_ids.was_replayed(*id);
-        if is_kept {
+        let is_kept =
+            matches!(command, Command::GiveBack(_)) && original.permits.request_ids().was_replayed(*id);
+        if is_kept || !self.permits.copy_from(&original.permits, *id) {
             return;
         }
-        let Some(permit) = original.permits.get(*id) else { return };
         self.now = self.now.max(stamp);
-        self.permits.insert(*id, permit.clone());
         // Errors can be ignored: a release that fails here because the lease has expired will also fail when
         // it is applied.
         let _ = match command {

@@ -3,11 +3,9 @@
 use super::usage;
 use crate::{
     Limiter,
-    health::{Gate, calls},
-    limits::CallLabels,
     model::{
-        CallOutcome, CircuitState, DenialReason, Label, LimitFigures, Nanos, PaceStatus, Resource,
-        ResourceName, ResourceUsage, Scope, Stamp, VendorCondition,
+        DenialReason, Label, LimitFigures, Nanos, PaceStatus, Resource, ResourceName, ResourceUsage, Scope,
+        Stamp,
     },
     resource::ResourceState,
 };
@@ -58,17 +56,12 @@ impl Limiter {
 
     /// Takes a cheap copy of all resources, to be read as of `stamp`.
     pub fn copy_resources(&self, stamp: Stamp) -> ResourcesCopy {
-        let resources = self.resources.clone();
-        let permits = self.permits.copy_records();
-        ResourcesCopy {
-            limiter: Limiter {
-                now: self.now.max(stamp),
-                resources,
-                permits,
-                templates: self.templates.clone(),
-                ..Limiter::new(self.log_version)
-            },
-        }
+        let mut limiter = Limiter::new(self.log_version);
+        limiter.now = self.now.max(stamp);
+        limiter.resources = self.resources.clone();
+        limiter.permits = self.permits.only_records();
+        limiter.catalog = self.catalog.only_templates();
+        ResourcesCopy { limiter }
     }
 }
 
@@ -101,7 +94,7 @@ impl ResourcesCopy {
     /// The number of held slots of a resource.
     pub fn held_slots(&self, name: &ResourceName) -> u64 {
         let Some(state) = self.limiter.resources.get(name) else { return 0 };
-        let held = (0..state.limits.len()).flat_map(|limit_index| {
+        let held = (0..state.limits.states().len()).flat_map(|limit_index| {
             self.limiter.held_slots_of_limit(state, limit_index, self.limiter.now.cluster)
         });
         held.count() as u64
@@ -121,21 +114,24 @@ impl ResourcesCopy {
 /// Summarises one resource for metrics.
 fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
     // The effective definition has its limits lowered to the amounts that the vendor reports.
-    let definition = &state.effective;
+    let definition = state.definition();
     // A resource without keys is checked once, with an empty key.
     let only_empty_key = [Label::default()];
     let keys = if definition.keys.is_empty() { &only_empty_key[..] } else { &definition.keys[..] };
-    let stopped = stopped_keys(state, keys, now);
-    let conditions = state.vendor_conditions(now.cluster);
-    let refused = state.refused_calls(now.cluster).into_iter();
+    let health = &state.health;
+    let stopped = health.stopped_keys(definition, keys, now.cluster);
+    let conditions = health.vendor_conditions(definition, now.cluster);
+    let refused = health.refused_calls(now.cluster).into_iter();
     let group_pauses =
         refused.map(|refused| refused.pause.and_then(|pause| pause.left).unwrap_or(Nanos::ZERO));
 
     ResourceFigures {
-        rejected_keys: rejected_keys(state, &conditions, now),
+        rejected_keys: health.rejected_keys(definition, &conditions, now.cluster),
         name: definition.name.clone(),
-        template: state.template().cloned(),
-        limits: (0..state.limits.len()).map(|limit_index| limit_figures(state, limit_index, now)).collect(),
+        template: state.origin.template().cloned(),
+        limits: (0..state.limits.states().len())
+            .map(|limit_index| limit_figures(state, limit_index, now))
+            .collect(),
         stopped,
         has_circuit_failures: conditions.iter().any(|condition| condition.circuit.is_some()),
         paced: conditions
@@ -144,57 +140,16 @@ fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
             .collect(),
         refused_wait: group_pauses.max(),
         // `None` sorts first, so a single key without a pause makes the result `None`.
-        vendor_wait: keys.iter().map(|key| vendor_wait(state, key, now)).min().flatten(),
+        vendor_wait: keys.iter().map(|key| health.vendor_wait(key, now.cluster)).min().flatten(),
     }
-}
-
-/// The keys among `keys` that get no permits, each with the reason.
-fn stopped_keys(state: &ResourceState, keys: &[Label], now: Stamp) -> Vec<(Label, DenialReason)> {
-    let none = Label::default();
-    let mut stopped = Vec::new();
-    for key in keys {
-        let any_call = CallLabels { operation: &none, key, consumer: &none, subject: &none, endpoint: &none };
-        match calls::for_first_try(state, &any_call, now.cluster) {
-            // A key with a reduced rate still gets permits, so it does not count as stopped.
-            Gate::Open | Gate::Shut { reason: DenialReason::Paced { .. }, .. } => {}
-            Gate::Shut { reason, .. } => stopped.push((key.clone(), reason)),
-        }
-    }
-    stopped
-}
-
-/// The keys that the vendor has rejected, except for keys that an operator has taken out of use. A rejected
-/// key is the only client error that opens a circuit breaker.
-fn rejected_keys(state: &ResourceState, conditions: &[VendorCondition], now: Stamp) -> Vec<Label> {
-    let mut rejected = Vec::new();
-    for condition in conditions {
-        if let Some(circuit) = &condition.circuit
-            && circuit.state != CircuitState::Closed
-            && circuit.opened_by == Some(CallOutcome::ClientError)
-            && !matches!(
-                state.gate(&condition.key, now.cluster),
-                Gate::Shut { reason: DenialReason::KeyUnavailable, .. }
-            )
-        {
-            rejected.push(condition.key.clone());
-        }
-    }
-    rejected
-}
-
-/// How much longer all calls with this key are paused because of the vendor's responses. `None` if they are
-/// not paused.
-fn vendor_wait(state: &ResourceState, key: &Label, now: Stamp) -> Option<Nanos> {
-    let paused = state.restrictions.pause_of_key(key, now.cluster).and_then(|pause| pause.left);
-    state.availability.vendor_wait(key, now.cluster).max(paused)
 }
 
 /// Returns the usage of one limit, and the time that it takes to refill completely. Names of consumers and
 /// subjects are removed, so that the number of metric series stays bounded.
 fn limit_figures(state: &ResourceState, limit_index: usize, now: Stamp) -> (LimitFigures, Option<Nanos>) {
-    let limit = &state.effective.limits[limit_index];
+    let limit = &state.definition().limits[limit_index];
     let is_per_key = limit.scope == Scope::Key;
-    let max_counters = if is_per_key { state.effective.keys.len() } else { 1 };
+    let max_counters = if is_per_key { state.definition().keys.len() } else { 1 };
     let any_counter = |_: &Label| true;
     let mut figures = usage::figures(state, limit_index, &any_counter, max_counters, now);
     if !is_per_key {

@@ -4,13 +4,16 @@ mod dry_run;
 mod estimate;
 mod figures;
 mod operations;
+mod permits;
 mod queue;
+mod resources;
 mod usage;
 
 pub use self::{
     estimate::HORIZON,
     figures::{ResourceFigures, ResourcesCopy},
     operations::Spelling,
+    permits::Holder,
     queue::{
         BlockingKey, Grouping,
         forecast::{Forecast, Load},
@@ -20,4 +23,5 @@ pub use self::{
         preview::Passage,
         turns::UrgentTraffic,
     },
+    resources::Totals,
 };

@@ -33,20 +33,6 @@ enum Teams {
 }
 
 impl Limiter {
-    /// Reports which cached responses are still valid for the queried cache key. `None` if the resource does
-    /// not exist.
-    pub fn cache_status(&self, stamp: Stamp, query: &CacheQuery) -> Option<CacheStatus> {
-        let resource = &query.resource;
-        let now = self.now.max(stamp).cluster;
-        let has_results = !self.state_or_template(resource)?.coalesced.is_empty();
-        let key = query.key.as_ref().map_or("", CoalesceKey::as_str);
-        Some(CacheStatus {
-            validity: self.invalidations.validity(resource, self.prefixes_of(resource, query.team, key), now),
-            needs_watch: self.invalidations.needs_watch(resource, now),
-            has_results,
-        })
-    }
-
     /// The hashes of the prefixes whose invalidation makes a response with this cache key stale. For `a/b/c`,
     /// these are the empty prefix, `a/` and `a/b/`. Each prefix is hashed twice: for all teams, and for this
     /// team.
@@ -65,7 +51,7 @@ impl Limiter {
     /// watched in this way.
     pub(crate) fn watch_cache(&mut self, command: &WatchCache) -> CommandResult {
         self.resources.get(&command.resource).ok_or(CommandError::ResourceNotFound)?;
-        self.invalidations.watch(command, self.now.cluster);
+        self.results.invalidations.watch(command, self.now.cluster);
         // This command has no reply of its own, so it answers that no results were invalidated.
         Ok(CommandOutcome::Invalidated(0))
     }
@@ -81,7 +67,7 @@ impl Limiter {
         // write may be in flight.
         let last_prefix = report.prefixes.last().map_or("", CoalesceKey::as_str);
         let hashes: Vec<_> = self.prefixes_of(resource, report.team, last_prefix).collect();
-        let is_only_write = self.invalidations.is_only_write(resource, &hashes, report.write_id, now);
+        let is_only_write = self.results.invalidations.is_only_write(resource, &hashes, report.write_id, now);
         let before = if is_only_write { self.oldest_valid_version(resource, &hashes) } else { None };
 
         let invalidated = self.invalidate_prefixes(report);
@@ -109,11 +95,11 @@ impl Limiter {
                 None => prefix.clone(),
             };
             invalidated += self.drop_results_under(resource, &owned_prefix);
-            if self.invalidations.is_watched(resource, now) {
+            if self.results.invalidations.is_watched(resource, now) {
                 // The write changes the vendor's data for every team.
                 let prefix_hash = hash(resource, Teams::All, prefix.as_str());
-                self.invalidations.invalidate(prefix_hash);
-                self.invalidations.set_in_flight(
+                self.results.invalidations.invalidate(prefix_hash);
+                self.results.invalidations.set_in_flight(
                     resource,
                     prefix_hash,
                     report.write_id,
@@ -128,24 +114,43 @@ impl Limiter {
     /// The oldest version that is valid for a cache key with these prefixes, or `None` if no proxy caches the
     /// resource.
     fn oldest_valid_version(&self, resource: &ResourceName, prefixes: &[PrefixHash]) -> Option<u64> {
-        let validity = self.invalidations.validity(resource, prefixes.iter().copied(), self.now.cluster);
+        let validity =
+            self.results.invalidations.validity(resource, prefixes.iter().copied(), self.now.cluster);
         validity.map(|validity| validity.oldest_valid_version)
     }
 
     /// Applies an `InvalidateResults` command with a prefix to the responses in the proxies' disk caches too.
     /// This is needed because proxies of version 0.3.0 send that command to announce a write to the vendor.
-    pub(crate) fn invalidate_cached(&mut self, command: &InvalidateResults) {
+    pub(super) fn invalidate_cached(&mut self, command: &InvalidateResults) {
         let CoalesceKeys::WithPrefix(prefix) = &command.keys else { return };
-        if self.invalidations.is_watched(&command.resource, self.now.cluster) {
+        if self.results.invalidations.is_watched(&command.resource, self.now.cluster) {
             let teams = command.team.map_or(Teams::All, |team| Teams::Owner(self.result_owner(team)));
             // Only prefixes of whole segments have versions, so widen `a/b` to `a/`.
             let whole_segments_end = prefix.as_str().rfind('/').map_or(0, |slash| slash + 1);
-            self.invalidations.invalidate(hash(
+            self.results.invalidations.invalidate(hash(
                 &command.resource,
                 teams,
                 &prefix.as_str()[..whole_segments_end],
             ));
         }
+    }
+
+    /// Reports which cached responses are still valid for the queried cache key. `None` if the resource does
+    /// not exist.
+    pub fn cache_status(&self, stamp: Stamp, query: &CacheQuery) -> Option<CacheStatus> {
+        let resource = &query.resource;
+        let now = self.now.max(stamp).cluster;
+        let has_results = !self.state_or_template(resource)?.coalesced.is_empty();
+        let key = query.key.as_ref().map_or("", CoalesceKey::as_str);
+        Some(CacheStatus {
+            validity: self.results.invalidations.validity(
+                resource,
+                self.prefixes_of(resource, query.team, key),
+                now,
+            ),
+            needs_watch: self.results.invalidations.needs_watch(resource, now),
+            has_results,
+        })
     }
 }
 

@@ -8,12 +8,12 @@
 //! **Invariant:** at most one call per key is in flight. This also holds after an invalidation: the outdated
 //! call continues, but its result is not cached.
 //!
-//! Each resource keeps its calls and results in `coalesced`. `result_ends` indexes the results of all
+//! Each resource keeps its calls and results in `coalesced`. `ResultEnds` indexes the results of all
 //! resources by expiry, so the two must change together.
 
 use super::{
     coalesced::{CachedResult, MAX_CALLS},
-    result_ends::{MAX_RESULT_BYTES, ResultEnds},
+    result_ends::MAX_RESULT_BYTES,
 };
 use crate::{
     Limiter,
@@ -23,7 +23,6 @@ use crate::{
         Stamp, TokenId, Violation,
     },
     permits::{Decision, Permit},
-    resource::ResourceState,
 };
 
 /// The maximum number of expired results dropped per log entry, so that a mass expiry does not delay
@@ -100,7 +99,7 @@ impl Limiter {
 
     /// Drops the cached call results of one team whose coalesce keys start with `prefix`, and returns
     /// their number. It does not scan the other results.
-    pub(crate) fn drop_results_under(&mut self, resource: &ResourceName, prefix: &CoalesceKey) -> u64 {
+    pub(super) fn drop_results_under(&mut self, resource: &ResourceName, prefix: &CoalesceKey) -> u64 {
         let Some(state) = self.resources.get_mut(resource) else { return 0 };
         if state.coalesced.is_empty() {
             return 0;
@@ -115,7 +114,7 @@ impl Limiter {
     /// Drops expired call results from the cache.
     pub(crate) fn drop_expired_results(&mut self) {
         for _ in 0..CLEARED_PER_ENTRY {
-            let Some((resource, key)) = self.result_ends.next_expired(self.now.cluster) else { return };
+            let Some((resource, key)) = self.results.ends.next_expired(self.now.cluster) else { return };
             self.drop_result(&resource, &key);
         }
     }
@@ -129,7 +128,7 @@ impl Limiter {
         let cached =
             CachedResult { bytes: result.bytes.clone(), since, until: since + result.ttl, team: *team };
         let Some(state) = self.resources.get_mut(resource) else { return };
-        self.result_ends.insert(resource, key, &cached);
+        self.results.ends.insert(resource, key, &cached);
         state.coalesced.keep(key.clone(), cached);
         self.evict_surplus_results(resource, *team);
     }
@@ -144,11 +143,11 @@ impl Limiter {
         // A team may fill only its share of the cluster's cache.
         let max_bytes_for_team = self.share(team, MAX_RESULT_BYTES);
         while let Some((resource, evicted_key)) =
-            team.and_then(|team| self.result_ends.next_to_evict_of_team(team, max_bytes_for_team))
+            team.and_then(|team| self.results.ends.next_to_evict_of_team(team, max_bytes_for_team))
         {
             self.drop_result(&resource, &evicted_key);
         }
-        while let Some((resource, evicted_key)) = self.result_ends.next_to_evict() {
+        while let Some((resource, evicted_key)) = self.results.ends.next_to_evict() {
             self.drop_result(&resource, &evicted_key);
         }
     }
@@ -156,27 +155,8 @@ impl Limiter {
     fn drop_result(&mut self, resource: &ResourceName, key: &CoalesceKey) {
         let state = self.resources.get_mut(resource);
         if let Some(cached) = state.and_then(|state| state.coalesced.drop_result(key)) {
-            self.result_ends.remove(resource, key, &cached);
+            self.results.ends.remove(resource, key, &cached);
         }
-    }
-
-    /// Rebuilds the index of results by expiry, which snapshots do not contain.
-    pub(crate) fn collect_result_ends(&self) -> ResultEnds {
-        let mut ends = ResultEnds::default();
-        for state in self.resources.iter() {
-            let resource = &state.effective.name;
-            for (key, cached) in state.coalesced.results() {
-                ends.insert(resource, key, cached);
-            }
-        }
-        ends
-    }
-}
-
-/// Forgets the results of a resource that is deleted.
-pub(crate) fn forget_results(ends: &mut ResultEnds, resource: &ResourceName, state: &ResourceState) {
-    for (key, cached) in state.coalesced.results() {
-        ends.remove(resource, key, cached);
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
 
 /// The maximum number of coalesced calls (calls whose result identical requests share) in flight per
 /// resource. Documented in the public API.
-pub(crate) const MAX_CALLS: usize = 10_000;
+pub(super) const MAX_CALLS: usize = 10_000;
 
 /// The maximum number of cached results per resource. Documented in the public API.
 const MAX_RESULTS: usize = 10_000;
@@ -105,7 +105,7 @@ impl Coalesced {
     }
 
     /// Ends the call, unless another permit has taken it over.
-    pub(crate) fn end(&mut self, key: &CoalesceKey, permit: PermitId) -> Option<CallInFlight> {
+    pub(super) fn end(&mut self, key: &CoalesceKey, permit: PermitId) -> Option<CallInFlight> {
         if self.calls.get(key)?.permit != permit {
             return None;
         }
@@ -113,7 +113,7 @@ impl Coalesced {
     }
 
     /// Marks the matching calls in flight as outdated, so that their results are not cached. Scans all calls.
-    pub(crate) fn mark_outdated(&mut self, is_affected: impl Fn(&CoalesceKey) -> bool) {
+    pub(super) fn mark_outdated(&mut self, is_affected: impl Fn(&CoalesceKey) -> bool) {
         let outdated = self.calls.iter().filter(|(key, _)| is_affected(key));
         for key in outdated.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             if let Some(call) = self.calls.get_mut(&key) {
@@ -124,7 +124,7 @@ impl Coalesced {
 
     /// Marks the calls in flight whose coalesce keys start with `prefix` as outdated. Returns the coalesce
     /// keys of the cached results with that prefix.
-    pub(crate) fn mark_outdated_with_prefix(&mut self, prefix: &CoalesceKey) -> Vec<CoalesceKey> {
+    pub(super) fn mark_outdated_with_prefix(&mut self, prefix: &CoalesceKey) -> Vec<CoalesceKey> {
         for key in keys_under(&self.calls, prefix) {
             if let Some(call) = self.calls.get_mut(&key) {
                 call.is_outdated = true;
@@ -143,13 +143,13 @@ impl Coalesced {
     }
 
     /// Caches a result. The coalesce key must not have a cached result yet.
-    pub(crate) fn keep(&mut self, key: CoalesceKey, cached: CachedResult) {
+    pub(super) fn keep(&mut self, key: CoalesceKey, cached: CachedResult) {
         self.bytes += cached.weight(&key);
         self.by_expiry.insert((cached.until, key.clone()), ());
         self.results.insert(key, cached);
     }
 
-    pub(crate) fn drop_result(&mut self, key: &CoalesceKey) -> Option<CachedResult> {
+    pub(super) fn drop_result(&mut self, key: &CoalesceKey) -> Option<CachedResult> {
         let cached = self.results.remove(key)?;
         self.bytes -= cached.weight(key);
         self.by_expiry.remove(&(cached.until, key.clone()));

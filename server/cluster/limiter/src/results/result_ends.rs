@@ -13,8 +13,8 @@ use crate::{
 const MAX_RESULTS: usize = 100_000;
 
 /// The maximum size of the cached results across all resources, as measured by
-/// [`crate::state::CachedResult::weight`]. Documented in the public API.
-pub(crate) const MAX_RESULT_BYTES: u64 = 64 << 20;
+/// [`CachedResult::weight`]. Documented in the public API.
+pub(super) const MAX_RESULT_BYTES: u64 = 64 << 20;
 
 /// Each cached result counts as at least this many bytes against its team's quota. The quota of bytes
 /// therefore also bounds the number of results.

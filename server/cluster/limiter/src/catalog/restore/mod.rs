@@ -35,8 +35,8 @@ impl Limiter {
     }
 
     /// Frees the stored pieces of a backup file whose restore cannot be completed any more.
-    pub(crate) fn abandon_restore(&mut self) {
-        self.restore.take_if(|restore| matches!(restore, Restore::Staging(..)));
+    pub(super) fn abandon_restore(&mut self) {
+        self.catalog.restore.take_if(|restore| matches!(restore, Restore::Staging(..)));
     }
 
     /// Decodes one piece of the file. Returns `None` while more pieces are needed, and a summary once the
@@ -53,16 +53,16 @@ impl Limiter {
         staging.read(bytes, self.log_version)?;
 
         let Some(head) = staging.take_head_if_complete() else {
-            self.restore = Some(Restore::Staging(piece.restore_id, staging));
+            self.catalog.restore = Some(Restore::Staging(piece.restore_id, staging));
             return Ok(None);
         };
         let restored = self.install(&head, *staging);
-        self.restore = Some(Restore::Done(piece.restore_id, restored.clone()));
+        self.catalog.restore = Some(Restore::Done(piece.restore_id, restored.clone()));
         Ok(Some(restored))
     }
 
     fn classify_piece(&self, piece: &RestorePiece) -> PieceKind<'_> {
-        match &self.restore {
+        match &self.catalog.restore {
             Some(Restore::Done(id, restored)) if *id == piece.restore_id => {
                 PieceKind::AlreadyInstalled(restored)
             }
@@ -89,7 +89,7 @@ impl Limiter {
     }
 
     fn take_staging(&mut self) -> Result<Box<Staging>, RestoreError> {
-        match self.restore.take() {
+        match self.catalog.restore.take() {
             Some(Restore::Staging(_, staging)) => Ok(staging),
             _ => Err(RestoreError::Interrupted),
         }
@@ -103,9 +103,8 @@ impl Limiter {
         // to continue it.
         self.now.cluster = self.now.cluster + old_cluster_time.since(staging.began.cluster);
         // Never reuse a permit id, including those that the old cluster has issued after its backup.
-        self.permits_granted =
-            self.permits_granted.max(head.permits_granted).max(above_all_permits(self.now.wall));
-        self.definitions_stored = self.definitions_stored.max(head.definitions_stored);
+        self.permits.skip_ids(head.permits_granted.max(above_all_permits(self.now.wall)));
+        self.catalog.definitions_stored = self.catalog.definitions_stored.max(head.definitions_stored);
         self.resources = staging.resources;
         self.index_resources();
         // Convert the use by programs outside Tollgate, which older log versions recorded differently.
@@ -113,7 +112,7 @@ impl Limiter {
         let (tokens, tokens_skipped) = self.add_tokens(&head.tokens);
         // The backup of an open cluster never opens a closed cluster.
         if head.requires_tokens {
-            self.tokens.set_required(true);
+            self.catalog.tokens.set_required(true);
         }
         Restored {
             resources: head.resources,
@@ -130,20 +129,20 @@ impl Limiter {
     /// Adds the backup's tokens, and returns how many were added and skipped. They get new ids, because a
     /// node may still associate their old ids with this cluster's own tokens.
     fn add_tokens(&mut self, tokens: &[Token]) -> (u64, u64) {
-        let existing = self.tokens.clone();
+        let existing = self.catalog.tokens.clone();
         let now = self.now.wall;
         let existing_names: BTreeSet<_> = existing.iter().map(|(_, token)| &token.name).collect();
         let mut added = 0;
         let mut skipped = 0;
         for token in tokens.iter().filter(|token| !token.has_ended(now)) {
             // Skip a token if the table is full, or if its name or its credential is taken.
-            if self.tokens.count() >= Token::MAX
+            if self.catalog.tokens.count() >= Token::MAX
                 || existing_names.contains(&token.name)
                 || existing.iter().any(|(_, other)| other.proof == token.proof)
             {
                 skipped += 1;
             } else {
-                self.tokens.insert(token.clone());
+                self.catalog.tokens.insert(token.clone());
                 added += 1;
             }
         }

@@ -7,13 +7,11 @@ use minicbor::{Decode, Encode, bytes::ByteVec};
 
 use crate::{
     backup::{self, Head},
-    catalog::table::Resources,
+    catalog::{definitions::MAX_RESOURCES, table::Resources},
     collections::Shared,
-    model::{ClusterTime, Label, LogVersion, Nanos, Restored, Stamp, backup::Unusable, is_zero},
-    resource::{MAX_RESOURCES, ResourceState},
+    model::{ClusterTime, LogVersion, Nanos, Restored, Stamp, backup::Unusable, is_zero},
+    resource::ResourceState,
 };
-
-const PAUSE_REASON: &str = "restored from a backup: later use is unknown";
 
 /// The state of a backup restore, in progress or finished. Each variant has the id that the client chose for
 /// the restore.
@@ -114,7 +112,7 @@ impl Staging {
 
     fn read_resource(&mut self, record: &[u8], head: &Head, version: LogVersion) -> Result<(), Unusable> {
         let mut state: ResourceState = minicbor::decode(record).map_err(Unusable::damaged)?;
-        if !state.is_consistent() {
+        if !state.limits.is_consistent() {
             return Err(Unusable::damaged("the counters of a resource are not those of its limits"));
         }
         // The restored counters hold times of the old cluster, so `now` must not lie behind either cluster's
@@ -122,22 +120,17 @@ impl Staging {
         let old_cluster_now = self.old_cluster_time(head);
         let now = Stamp { cluster: old_cluster_now.max(self.began.cluster), wall: self.began.wall };
         if version >= LogVersion::CONTROLLER_RESTRICTS {
-            // Drop the throttling state that only log versions before 6 use, in case the backup has any.
-            state.drop_legacy_restrictions(now.cluster);
+            // Drop the state that only log versions before 6 use, in case the backup has any.
+            state.health.upgrade(&mut state.limits, now.cluster);
         }
 
         let unknown_for = self.account_for_later_use(&mut state, head, version, now);
         self.use_unknown_for = self.use_unknown_for.max(unknown_for);
 
-        // If this cluster's clock is ahead of the old cluster's, shift the stored pauses so that they keep
-        // their remaining time.
-        state.availability.postpone_pauses(self.began.cluster.since(old_cluster_now));
-        // Pause the resource until the calls that could not be debited no longer count.
-        if self.allows_for_later_use && !unknown_for.is_zero() {
-            let reason = Label::new(PAUSE_REASON).expect("it is a label");
-            let is_instance = state.instance.is_some();
-            state.availability.pause_at_least(is_instance, now.cluster, now.cluster + unknown_for, reason);
-        }
+        // Let no call pass until those that could not be debited no longer count.
+        let closed_for = if self.allows_for_later_use { unknown_for } else { Nanos::ZERO };
+        let clock_lead = self.began.cluster.since(old_cluster_now);
+        state.health.on_restore(clock_lead, closed_for, state.origin.instance.is_some(), now.cluster);
         self.resources.insert(Shared::new(state));
         Ok(())
     }
@@ -151,11 +144,11 @@ impl Staging {
         version: LogVersion,
         now: Stamp,
     ) -> Nanos {
-        let without_debits = state.use_counts_for(now.wall);
+        let without_debits = state.limits.use_counts_for(now.wall);
         if version < LogVersion::RESTORES_DEBIT_UNKNOWN_USE {
             return without_debits;
         }
-        state.free_slots();
+        state.limits.free_slots();
         if !self.allows_for_later_use {
             return without_debits;
         }
@@ -163,7 +156,7 @@ impl Staging {
         // The backup contains all calls up to this time.
         let known_until = head.complete_until.unwrap_or(head.now.wall).clamp(head.now.wall, now.wall);
         let gap = Nanos(now.wall.0.abs_diff(known_until.0));
-        let unknown = state.debit_unknown_use(gap, now);
+        let unknown = state.limits.debit_unknown_use(gap, now);
         self.limits_debited += unknown.limits_debited;
         unknown.pause
     }

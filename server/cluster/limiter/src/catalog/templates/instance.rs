@@ -10,12 +10,11 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
-    collections::{LazyDefault, Shared},
-    health::Availability,
-    model::{
-        CircuitChange, ClusterTime, InstanceRules, KeyState, Label, LogVersion, Nanos, Pause, PermitId,
-        Resource, ResourceName, Stamp,
-    },
+    apply::{Events, LogPoint},
+    catalog::Origin,
+    collections::Shared,
+    health::OperatorAction,
+    model::{ClusterTime, InstanceRules, Label, LogVersion, Nanos, Resource, ResourceName, Stamp},
     permits::Permits,
     resource::ResourceState,
 };
@@ -95,45 +94,37 @@ pub(crate) enum TemplateEvent {
     OperatorAction(#[n(0)] Label, #[n(1)] OperatorAction),
 }
 
-/// An operator's action on a template, which applies to all its instances.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum OperatorAction {
-    #[n(0)]
-    Pause(#[n(0)] Pause),
-    #[n(1)]
-    Resume,
-    #[n(2)]
-    SetKeyState(#[n(0)] KeyState),
-}
-
 impl ResourceState {
-    /// The name of the template, if the resource is an instance.
-    pub(crate) fn template(&self) -> Option<&ResourceName> {
-        self.instance.as_ref().map(|instance| &instance.template)
-    }
-
-    /// The definition by which this template grants permits (`effective`), renamed for the instance `name`.
-    fn definition_of(&self, name: &ResourceName) -> Resource {
-        Resource { name: name.clone(), instances: None, ..Resource::clone(&self.effective) }
-    }
-
     /// A new instance of this template. `followed` is the number of the latest change of any template.
-    pub(crate) fn instantiate(&self, name: &ResourceName, followed: u64, now: ClusterTime) -> ResourceState {
+    pub(super) fn instantiate(&self, name: &ResourceName, followed: u64, now: ClusterTime) -> ResourceState {
         ResourceState {
-            effective: Shared::new(self.definition_of(name)),
-            availability: LazyDefault::new(self.availability.of_instance()),
-            instance: Some(Instance::of(&self.effective, followed, now)),
-            ..self.without_permits()
+            limits: self.limits.of_instance(name),
+            health: self.health.of_instance(),
+            permits: self.permits.only_durations(),
+            coalesced: self.coalesced.clone(),
+            origin: Origin {
+                created_by: None,
+                instance: Some(Instance::of(self.definition(), followed, now)),
+            },
         }
     }
 
-    /// Turns this instance into a standalone resource. Resuming the template will no longer affect it, so an
-    /// inherited pause is kept only if it has an end time.
-    pub(crate) fn leave_template(&mut self) {
-        self.instance = None;
-        if let Some(availability) = self.availability.get_mut() {
-            availability.drop_endless_template_pause();
-        }
+    /// Whether a new instance of `template` would behave like this one, which can then be removed.
+    ///
+    /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance would
+    /// copy that debit.
+    pub(super) fn equals_new_instance(&self, template: &ResourceState, now: Stamp) -> bool {
+        self.limits.are_idle(now)
+            && self.permits.are_idle(now.cluster)
+            && self.coalesced.is_empty()
+            && template.limits.in_use_for(now).is_zero()
+            && self.health.is_idle(self.definition(), &template.health, now.cluster)
+    }
+
+    /// Turns this instance into a standalone resource.
+    pub(in crate::catalog) fn leave_template(&mut self) {
+        self.origin.instance = None;
+        self.health.leave_template();
     }
 
     /// Makes this resource an instance of `template`, and keeps its use, its permits and its pauses.
@@ -145,39 +136,33 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        let definition = template.definition_of(&self.effective.name);
+        let definition = template.limits.definition_of_instance(&self.definition().name);
         // Replace the definition without refilling any limit.
-        self.take_over(definition, template.generation, permits, version, now);
-        let is_new_to_template = self.template() != Some(&template.effective.name);
+        self.take_over(definition, template.limits.generation(), permits, version, now);
+        let is_new_to_template = self.origin.template() != Some(&template.definition().name);
         if is_new_to_template {
-            let mut availability = Availability::clone(&self.availability);
-            availability.inherit(&template.availability);
-            self.availability = LazyDefault::new(availability);
+            self.health.join_template(&template.health);
         }
-        self.instance = Some(Instance::of(&template.effective, followed, now.cluster));
+        self.origin.instance = Some(Instance::of(template.definition(), followed, now.cluster));
     }
 
-    /// Applies a template's change to this instance, if the change concerns it. Returns the circuits that
-    /// close, or `None` if the instance has lost its template and must be deleted.
-    ///
-    /// `last_granted` is the newest permit so far. After a resume, the vendor's responses to permits up to
-    /// that id are ignored.
-    pub(crate) fn apply_template_change(
+    /// Applies a template's change to this instance, if the change concerns it. Returns `None` if the instance has lost its template and must be deleted.
+    pub(super) fn apply_template_change(
         &mut self,
         change: &TemplateChange,
         permits: &Permits,
-        last_granted: PermitId,
         version: LogVersion,
-    ) -> Option<Vec<CircuitChange>> {
+        events: &mut Events,
+    ) -> Option<()> {
         // The change counts from its own time. Otherwise a bucket would refill at its old rate until the
         // change reaches it.
         let now = change.at;
-        let own_template = self.template()?;
+        let own_template = self.origin.template()?;
         let is_own_template = *own_template == change.template;
         // A new template with a longer prefix takes the instance over, as `hubspot/eu/*` does from
         // `hubspot/*`.
         let is_more_specific = own_template.is_template_for(&change.template);
-        let mut closed_circuits = Vec::new();
+
         match &change.event {
             TemplateEvent::Defined(template) if is_own_template || is_more_specific => {
                 self.join(template, change.number, permits, version, now);
@@ -188,39 +173,13 @@ impl ResourceState {
                 self.join(successor, change.number, permits, version, now);
             }
             TemplateEvent::OperatorAction(key, action) if is_own_template => {
-                closed_circuits = self.follow_operator_action(key, action, last_granted, version, now);
+                let at = LogPoint { now, log_version: version, last_granted: permits.last_granted() };
+                self.health.follow_template(&mut self.limits, key, action, at, events);
             }
             // The change concerns another template. It is only marked as followed, below.
             _ => {}
         }
-        self.instance.as_mut()?.followed = change.number;
-        Some(closed_circuits)
-    }
-
-    /// Repeats an operator's action on the template for this instance. Returns the circuits that close.
-    fn follow_operator_action(
-        &mut self,
-        key: &Label,
-        action: &OperatorAction,
-        last_granted: PermitId,
-        version: LogVersion,
-        now: Stamp,
-    ) -> Vec<CircuitChange> {
-        match action {
-            OperatorAction::Pause(pause) if key.is_empty() => {
-                self.availability.pause_with_template(pause, now.cluster)
-            }
-            OperatorAction::Pause(pause) => self.availability.pause(key, pause, now.cluster),
-            OperatorAction::SetKeyState(state) => self.availability.set_state(key, *state),
-            OperatorAction::Resume => {
-                // Preserve a pause that an operator set on this instance itself, which `resume` would clear.
-                let own_pause = self.availability.take_own_pause();
-                let all_keys = key.is_empty();
-                let closed_circuits = self.resume(key, all_keys, last_granted, version, now);
-                self.availability.restore_own_pause(own_pause);
-                return closed_circuits;
-            }
-        }
-        Vec::new()
+        self.origin.instance.as_mut()?.followed = change.number;
+        Some(())
     }
 }

@@ -20,6 +20,7 @@ use std::borrow::Cow;
 use super::instance::{TemplateChange, TemplateEvent};
 use crate::{
     Limiter,
+    apply::Events,
     limits::{COUNTER_MEMORY_FULL, CounterMemory},
     model::{
         Acquire, ClusterTime, Command, CommandError, PermitId, Release, Renew, ResourceName, Stamp, TokenId,
@@ -39,19 +40,19 @@ impl Limiter {
     /// defined resource, including an override and a template.
     pub fn template_of(&self, name: &ResourceName) -> Option<&ResourceName> {
         // Skip the lookups if the cluster has neither a template nor an instance.
-        if self.templates.are_unused() {
+        if self.catalog.templates.are_unused() {
             return None;
         }
         match self.resources.get(name) {
-            Some(state) => state.template(),
-            None => self.state_or_template(name).map(|template| &template.effective.name),
+            Some(state) => state.origin.template(),
+            None => self.state_or_template(name).map(|template| &template.definition().name),
         }
     }
 
     /// The index of the first resource of a request whose instance does not exist yet. Such a request must go
     /// through the log before it can wait in the queue.
     pub fn missing_instance(&self, acquire: &Acquire) -> Option<u32> {
-        if self.templates.are_unused() {
+        if self.catalog.templates.are_unused() {
             return None;
         }
         for (index, name) in (0..).zip(acquire.resources()) {
@@ -62,19 +63,14 @@ impl Limiter {
         None
     }
 
-    /// The instances that the last log entry removed, or made follow a change of their template.
-    pub fn changed_instances(&self) -> &[ResourceName] {
-        &self.last_entry.changed_instances
-    }
-
     /// Whether a change of a template has still to reach some of its instances.
     pub fn has_pending_template_changes(&self) -> bool {
-        !self.templates.have_no_changes()
+        !self.catalog.templates.have_no_changes()
     }
 
     /// The template with the longest prefix that matches `name`.
-    pub(crate) fn template_for(&self, name: &ResourceName) -> Option<&ResourceState> {
-        if self.templates.are_unused() {
+    pub(in crate::catalog) fn template_for(&self, name: &ResourceName) -> Option<&ResourceState> {
+        if self.catalog.templates.are_unused() {
             return None;
         }
         name.possible_templates().find_map(|template| self.resources.get(&template))
@@ -103,33 +99,36 @@ impl Limiter {
     /// change deletes it.
     fn with_pending_changes(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
         let mut state = Cow::Borrowed(self.resources.get(name)?);
-        for change in self.templates.pending_for(&state) {
+        for change in self.catalog.templates.pending_for(&state) {
             // `apply_template_change` returns `None` if the change deletes the instance.
             state.to_mut().apply_template_change(
                 change,
                 &self.permits,
-                PermitId(self.permits_granted),
                 self.log_version,
+                &mut Events::default(),
             )?;
         }
         Some(state)
     }
 
     /// The state with which `name` would begin as an instance. `None` if no template matches it.
-    pub(crate) fn new_instance(&self, name: &ResourceName) -> Option<ResourceState> {
-        Some(self.template_for(name)?.instantiate(name, self.definitions_stored, self.now.cluster))
+    pub(in crate::catalog) fn new_instance(&self, name: &ResourceName) -> Option<ResourceState> {
+        Some(self.template_for(name)?.instantiate(name, self.catalog.definitions_stored, self.now.cluster))
     }
 
     /// Finds an instance whose deletion would lose state, such as counted use. Checks `name` itself or, if
     /// `name` is a template, all its instances.
-    pub(crate) fn instance_in_use<'a>(&'a self, name: &'a ResourceName) -> Option<&'a ResourceName> {
+    pub(in crate::catalog) fn instance_in_use<'a>(
+        &'a self,
+        name: &'a ResourceName,
+    ) -> Option<&'a ResourceName> {
         let template = if name.is_template() { self.resources.get(name) } else { self.template_for(name) }?;
         // The names that a template matches sort directly after its own name.
         let names_under_template =
             self.resources.names_after(Some(name)).take_while(|other| name.is_template_for(other));
         for candidate in std::iter::once(name).chain(names_under_template) {
             if let Some(state) = self.up_to_date_state(candidate)
-                && state.template() == Some(&template.effective.name)
+                && state.origin.template() == Some(&template.definition().name)
                 && !state.equals_new_instance(template, self.now)
             {
                 return Some(candidate);
@@ -140,7 +139,7 @@ impl Limiter {
 
     /// Brings the instances that `command` names up to date, and creates those that it needs.
     pub(crate) fn prepare_instances(&mut self, command: &Command) -> Result<(), CommandError> {
-        if self.templates.are_unused() {
+        if self.catalog.templates.are_unused() {
             return Ok(());
         }
         match command {
@@ -211,12 +210,14 @@ impl Limiter {
     ///
     /// Fails if there is no room for a missing instance.
     pub(crate) fn has_current_instances(&self, acquire: &Acquire, now: Stamp) -> Result<bool, CommandError> {
-        if self.templates.are_unused() || self.is_repeated(now, acquire) {
+        if self.catalog.templates.are_unused() || self.is_repeated(now, acquire) {
             return Ok(true);
         }
         for name in acquire.resources() {
             match self.resources.get(name) {
-                Some(state) if self.templates.pending_for(state).next().is_some() => return Ok(false),
+                Some(state) if self.catalog.templates.pending_for(state).next().is_some() => {
+                    return Ok(false);
+                }
                 // This resource is up to date.
                 Some(_) => {}
                 None => {
@@ -235,16 +236,21 @@ impl Limiter {
         // Despite its name, `definitions_stored` numbers all changes of templates as well as definitions. For
         // a new definition, the caller has already incremented it.
         if !matches!(event, TemplateEvent::Defined(_)) {
-            self.definitions_stored += 1;
+            self.catalog.definitions_stored += 1;
         }
-        let number = self.definitions_stored;
-        self.templates.push(TemplateChange { number, template: template.clone(), at: self.now, event });
+        let number = self.catalog.definitions_stored;
+        self.catalog.templates.push(TemplateChange {
+            number,
+            template: template.clone(),
+            at: self.now,
+            event,
+        });
     }
 
     /// When a log entry is needed to pass on a change of a template, or to check an instance for removal.
     pub(crate) fn instances_due(&self) -> Option<ClusterTime> {
-        if self.templates.have_no_changes() {
-            self.templates.next_check().map(|(at, _)| *at)
+        if self.catalog.templates.have_no_changes() {
+            self.catalog.templates.next_check().map(|(at, _)| *at)
         } else {
             Some(self.now.cluster)
         }
@@ -253,15 +259,15 @@ impl Limiter {
     /// Passes the pending changes of templates on to the next few instances.
     pub(crate) fn propagate_template_changes(&mut self) {
         for _ in 0..small_steps::visited_per_entry(VISITED_PER_ENTRY) {
-            let Some((template, last_visited)) = self.templates.progress() else { return };
+            let Some((template, last_visited)) = self.catalog.templates.progress() else { return };
             let next = self.resources.names_after(Some(last_visited)).next();
             let next = next.filter(|name| template.is_template_for(name)).cloned();
             match next {
                 Some(name) => {
                     self.apply_pending_template_changes(&name);
-                    self.templates.advance_to(name);
+                    self.catalog.templates.advance_to(name);
                 }
-                None => self.templates.finish_oldest_change(),
+                None => self.catalog.templates.finish_oldest_change(),
             }
         }
     }
@@ -270,7 +276,7 @@ impl Limiter {
     pub(crate) fn remove_idle_instances(&mut self) {
         let now = self.now;
         for _ in 0..small_steps::visited_per_entry(VISITED_PER_ENTRY) {
-            let name = match self.templates.next_check() {
+            let name = match self.catalog.templates.next_check() {
                 Some((check_at, name)) if *check_at <= now.cluster => name.clone(),
                 _ => return,
             };
@@ -284,51 +290,46 @@ impl Limiter {
         // The instance is already gone if it has just followed the deletion of its template.
         let Some(state) = self.resources.get(&name) else { return };
         let Some(template) = self.template_for(&name) else { return };
-        let Some(mut instance) = state.instance.clone() else { return };
+        let Some(mut instance) = state.origin.instance.clone() else { return };
         // A template that sets no rules for its instances has the default rules.
-        let rules = template.effective.instances.unwrap_or_default();
+        let rules = template.definition().instances.unwrap_or_default();
         let is_idle = now.cluster.since(instance.used_at) >= rules.idle_timeout;
         // Keep an instance while a proxy watches it for invalidations of cached responses.
-        if is_idle
-            && state.equals_new_instance(template, now)
-            && !self.invalidations.is_watched(&name, now.cluster)
+        if is_idle && state.equals_new_instance(template, now) && !self.results.is_watched(&name, now.cluster)
         {
             self.remove_resource(&name);
-            self.last_entry.changed_instances.push(name);
+            self.events.changed_instances.push(name);
         } else {
-            instance.postpone_check(rules, state.in_use_for(now), now.cluster);
+            instance.postpone_check(rules, state.limits.in_use_for(now), now.cluster);
             let mut state = state.clone();
-            state.instance = Some(instance);
+            state.origin.instance = Some(instance);
             self.store_resource(state);
         }
     }
 
     /// Makes the instance `name` follow all pending changes of templates.
     fn apply_pending_template_changes(&mut self, name: &ResourceName) {
-        if self.templates.have_no_changes() {
+        if self.catalog.templates.have_no_changes() {
             return;
         }
         let Some(stored) = self.resources.get(name) else { return };
-        if self.templates.pending_for(stored).next().is_none() {
+        if self.catalog.templates.pending_for(stored).next().is_none() {
             return;
         }
 
-        // Apply the changes to a copy. Each returns the circuit breakers that it closes, or `None` if it
-        // deletes the instance.
+        // Apply the changes to a copy. Their events count only if none of them deletes the instance.
         let mut state = stored.clone();
-        let newest_permit = PermitId(self.permits_granted);
-        let pending = self.templates.pending_for(&state);
-        let closed_circuits: Option<Vec<_>> = pending
-            .map(|change| state.apply_template_change(change, &self.permits, newest_permit, self.log_version))
-            .collect();
-        match closed_circuits {
-            Some(closed_circuits) => {
-                self.store_resource(state);
-                self.note_circuit_changes(closed_circuits.into_iter().flatten());
-            }
-            None => self.remove_resource(name),
+        let mut events = Events::default();
+        let stays = self.catalog.templates.pending_for(&state).all(|change| {
+            state.apply_template_change(change, &self.permits, self.log_version, &mut events).is_some()
+        });
+        if stays {
+            self.store_resource(state);
+            self.events.append(events);
+        } else {
+            self.remove_resource(name);
         }
-        self.last_entry.changed_instances.push(name.clone());
+        self.events.changed_instances.push(name.clone());
     }
 
     /// Creates the instance `name` if it is missing and a template matches it. It counts against the quota of
@@ -345,8 +346,8 @@ impl Limiter {
             && let Some(template) = self.template_for(name)
         {
             self.check_room_for_instance(template, team)?;
-            let mut instance = template.instantiate(name, self.definitions_stored, self.now.cluster);
-            instance.created_by = team;
+            let mut instance = template.instantiate(name, self.catalog.definitions_stored, self.now.cluster);
+            instance.origin.created_by = team;
             self.store_resource(instance);
         }
         Ok(())
@@ -360,10 +361,10 @@ impl Limiter {
         team: Option<TokenId>,
     ) -> Result<(), CommandError> {
         if let Some(max) = self.reached_max_instances(template) {
-            return Err(CommandError::TooManyInstances { template: template.effective.name.clone(), max });
+            return Err(CommandError::TooManyInstances { template: template.definition().name.clone(), max });
         }
         self.check_room_for_resource(team)?;
-        if self.counter_bytes.would_exceed_max(CounterMemory::default(), template.counter_memory()) {
+        if self.counter_bytes.would_exceed_max(CounterMemory::default(), template.limits.counter_memory()) {
             Err(COUNTER_MEMORY_FULL)
         } else {
             Ok(())
@@ -380,7 +381,7 @@ impl Limiter {
 
     /// The template's `max_instances`, if it has that many instances.
     fn reached_max_instances(&self, template: &ResourceState) -> Option<u32> {
-        let max = template.effective.instances.unwrap_or_default().max;
-        (self.templates.instances_of(&template.effective.name) >= u64::from(max)).then_some(max)
+        let max = template.definition().instances.unwrap_or_default().max;
+        (self.catalog.templates.instances_of(&template.definition().name) >= u64::from(max)).then_some(max)
     }
 }

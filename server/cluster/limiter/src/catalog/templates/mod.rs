@@ -52,9 +52,9 @@ impl Templates {
 
     /// Adds a resource to the indexes, if it is a template or an instance.
     pub(crate) fn add(&mut self, state: &ResourceState) {
-        let name = &state.effective.name;
+        let name = &state.definition().name;
         self.template_count += usize::from(name.is_template());
-        if let Some(instance) = &state.instance {
+        if let Some(instance) = &state.origin.instance {
             self.instance_counts.insert(instance.template.clone(), self.instances_of(&instance.template) + 1);
             self.instances_by_check.insert((instance.check_at, name.clone()), ());
         }
@@ -62,9 +62,9 @@ impl Templates {
 
     /// Reverses [`add`](Self::add).
     pub(crate) fn remove(&mut self, state: &ResourceState) {
-        let name = &state.effective.name;
+        let name = &state.definition().name;
         self.template_count -= usize::from(name.is_template());
-        if let Some(instance) = &state.instance {
+        if let Some(instance) = &state.origin.instance {
             match self.instances_of(&instance.template) - 1 {
                 0 => self.instance_counts.remove(&instance.template),
                 left => self.instance_counts.insert(instance.template.clone(), left),
@@ -90,14 +90,14 @@ impl Templates {
         &'a self,
         state: &ResourceState,
     ) -> impl Iterator<Item = &'a TemplateChange> + use<'a> {
-        let first_pending = match &state.instance {
+        let first_pending = match &state.origin.instance {
             Some(instance) => self.changes.partition_point(|change| change.number <= instance.followed),
             None => self.changes.len(),
         };
         let pending = &self.changes[first_pending..];
         // The iterator must not borrow `state`, so it needs a copy of the name. Skip the copy if no change is
         // pending.
-        let name = (!pending.is_empty()).then(|| state.effective.name.clone());
+        let name = (!pending.is_empty()).then(|| state.definition().name.clone());
         let concerns = move |change: &&TemplateChange| {
             name.as_ref().is_some_and(|name| change.template.is_template_for(name))
         };

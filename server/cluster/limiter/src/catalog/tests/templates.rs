@@ -136,13 +136,13 @@ proptest! {
 
         // Apply empty log entries until all template changes are processed. Then each instance must match its
         // template.
-        while !limiter.templates.have_no_changes() {
+        while limiter.has_pending_template_changes() {
             (limiter, _) = apply_to_copy(&limiter, stamp, &[]);
         }
-        for state in limiter.resources.iter().filter(|state| state.instance.is_some()) {
-            let template = limiter.template_for(&state.effective.name).unwrap();
-            prop_assert_eq!(state.template(), Some(&template.effective.name));
-            prop_assert_eq!(&state.written_definition().limits, &template.effective.limits);
+        for state in limiter.resources.iter().filter(|state| state.origin.instance.is_some()) {
+            let template = limiter.template_for(&state.definition().name).unwrap();
+            prop_assert_eq!(state.origin.template(), Some(&template.definition().name));
+            prop_assert_eq!(&state.limits.written_definition().limits, &template.definition().limits);
         }
     }
 }

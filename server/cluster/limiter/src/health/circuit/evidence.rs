@@ -1,4 +1,4 @@
-//! Helps the circuit breaker (`circuit.rs`) to tell an outage of the whole vendor from unrelated failures.
+//! Helps the circuit breaker (`mod.rs`) to tell an outage of the whole vendor from unrelated failures.
 //!
 //! Outcomes count in the order in which their permits were granted, because errors return sooner than
 //! successes, and timeouts later. A call that is still in flight may yet succeed, so it interrupts a run of
@@ -17,9 +17,8 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 
 use crate::{
-    collections::CowMap,
     model::{ClusterTime, Label, Nanos, PermitId},
-    permits::Permits,
+    permits::OpenCalls,
 };
 
 /// The maximum number of failures in a row whose order is kept.
@@ -31,10 +30,6 @@ const ENDPOINTS_MAX: usize = 64;
 /// The number of served endpoints that are kept. If one of them breaks, the other shows that the vendor still
 /// serves calls.
 const SERVED_MAX: usize = 2;
-
-/// The maximum number of permits that are examined when counting the calls in flight. It bounds the work per
-/// failure.
-const OPEN_CALLS_MAX: usize = 512;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct CircuitEvidence {
@@ -62,16 +57,6 @@ pub(crate) enum Weight {
     InRowOnly,
     /// The failure does not count.
     Ignored,
-}
-
-/// The permits of a resource that have not been released.
-#[derive(Clone, Copy)]
-pub(crate) struct OpenCalls<'a> {
-    /// The permits that have a lease.
-    pub leased: &'a CowMap<PermitId, ()>,
-    /// The permits without a lease, which are stored so that a release can correct their cost.
-    pub settleable: &'a CowMap<PermitId, ClusterTime>,
-    pub permits: &'a Permits,
 }
 
 impl CircuitEvidence {
@@ -137,33 +122,5 @@ impl CircuitEvidence {
         let Some((oldest, newest)) = oldest.zip(self.failed.last()) else { return false };
         let start_of_time = ClusterTime::default();
         open.count(Some(oldest), *newest, key, start_of_time) > 0
-    }
-}
-
-impl OpenCalls<'_> {
-    /// Counts the calls in flight whose permits lie between `after` and `before`, and were granted at `since`
-    /// or later. Only the calls with the API key `key` count, or all calls if `key` is empty.
-    pub(crate) fn count(
-        self,
-        after: Option<&PermitId>,
-        before: PermitId,
-        key: &Label,
-        since: ClusterTime,
-    ) -> u64 {
-        let leased = self.leased.iter_after(after).map(|(id, ())| *id).take_while(|id| *id < before);
-        let settleable = self.settleable.iter_after(after).map(|(id, _)| *id).take_while(|id| *id < before);
-
-        let mut count = 0;
-        for id in leased.chain(settleable).take(OPEN_CALLS_MAX) {
-            let Some(permit) = self.permits.get(id) else { continue };
-            // An unanswered permit was released without a response, and is stored only because its slots are
-            // still taken.
-            let is_in_flight = !permit.reported && !permit.is_unanswered;
-            let matches_key = key.is_empty() || permit.key == *key;
-            if is_in_flight && matches_key && permit.granted_at >= since {
-                count += 1;
-            }
-        }
-        count
     }
 }

@@ -12,19 +12,23 @@
 //! closed, only the outcomes of probes count. Methods that may close the circuit therefore take
 //! `last_granted`, the id of the newest permit so far.
 
-pub(super) mod evidence;
+mod evidence;
 mod open;
 mod outcome_window;
 
 use minicbor::{Decode, Encode};
 
 use self::{
-    evidence::{CircuitEvidence, OpenCalls, Weight},
+    evidence::{CircuitEvidence, Weight},
     open::{OpenCause, OpenState},
     outcome_window::{OutcomeWindow, Outcomes},
 };
-use crate::model::{
-    CallOutcome, CircuitBreaker, CircuitState, CircuitStatus, ClusterTime, Label, LogVersion, Nanos, PermitId,
+use crate::{
+    model::{
+        CallOutcome, CircuitBreaker, CircuitState, CircuitStatus, ClusterTime, Label, LogVersion, Nanos,
+        PermitId,
+    },
+    permits::OpenCalls,
 };
 
 /// The maximum number of timed-out probes that are kept because their outcome may still be reported.

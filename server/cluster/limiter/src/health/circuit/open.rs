@@ -1,4 +1,4 @@
-//! The deadlines, test calls (probes) and cause of a circuit breaker that has opened. `circuit.rs` decides
+//! The deadlines, test calls (probes) and cause of a circuit breaker that has opened. `mod.rs` decides
 //! the transitions.
 
 use std::collections::BTreeMap;

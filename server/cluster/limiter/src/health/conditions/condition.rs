@@ -5,7 +5,7 @@
 //! feedback rules, and the rate that its limits allow.
 //!
 //! Before log version 6, the limiter itself lowered the rate after refusals. The fields for that remain, for
-//! `replay/health/`. From version 6 on, rates are lowered through `restrictions.rs` instead.
+//! `replay/health/`. From version 6 on, rates are lowered through `restrictions/` instead.
 
 use minicbor::{Decode, Encode};
 

@@ -1,9 +1,9 @@
 //! The health of a resource's vendor: circuit breakers and paces, by key.
 //!
-//! The limiter asks `obstruction` before it grants a permit, and then calls `record_grant` and
+//! `Health` asks `obstruction` before it grants a permit, and then calls `record_grant` and
 //! `record_outcome` (`outcomes.rs`). For example, after many failures with the key `blue`, its circuit opens
 //! and obstructs that key. When the circuit closes, a ramp returns the key gradually to its full rate.
-//! `replay.rs` has the methods for old Raft log entries.
+//! `replay/health/conditions.rs` has the methods for old Raft log entries.
 
 pub(super) mod condition;
 mod failed_calls;
@@ -22,7 +22,7 @@ use self::{
     throughput::Throughput,
 };
 use super::{
-    circuit::{Circuit, evidence::OpenCalls},
+    circuit::Circuit,
     rates::{Rates, time_for},
     replay::{failing_actions::FailingActions, load_shedding::LoadShedding},
 };
@@ -32,6 +32,7 @@ use crate::{
         CallId, CallOutcome, CircuitChange, CircuitState, CircuitStatus, ClusterTime, Label, LogVersion,
         Nanos, PaceCause, PermitId, Resource, ResourceName, Retries, VendorCondition,
     },
+    permits::OpenCalls,
 };
 
 /// The health of a resource and its keys. A key without an entry is healthy.

@@ -4,68 +4,54 @@
 
 use super::failure_scope::{FailureScope, wait_of_other_calls};
 use crate::{
-    Limiter,
-    call::ReportedCall,
-    limits::{CallLabels, Counters, arrival},
+    call::{CallLabels, ReportedCall},
+    health::Health,
+    limits::{Counters, Limits},
     model::{
         CallEvent, CallEventKind, CallFailure, CallOutcome, CallScope, FailureKind, Limit, LimitUse,
         PermitId, Resource, Scope, Stamp, VendorAnswer,
     },
-    resource::ResourceState,
 };
-
-impl Limiter {
-    /// The grants and the outcomes of calls in the last log entry, in order. Empty before
-    /// [`LogVersion::CONTROLLER_RESTRICTS`].
-    pub fn call_events(&self) -> &[CallEvent] {
-        &self.last_entry.call_events
-    }
-}
 
 /// The event for a granted permit.
 pub(crate) fn granted(
-    state: &ResourceState,
+    health: &Health,
+    limits: &Limits,
     caller: &CallLabels,
     permit: PermitId,
     cost: u64,
     now: Stamp,
 ) -> CallEvent {
-    CallEvent { permit: Some(permit), ..event(state, caller, cost, CallEventKind::Granted, now) }
+    CallEvent { permit: Some(permit), ..event(health, limits, caller, cost, CallEventKind::Granted, now) }
 }
 
 /// The event for a release or a report. `None` if the outcome was reported before, or if an operator has
 /// edited or resumed the resource since the grant.
-pub(crate) fn ended(
-    state: &ResourceState,
-    call: &ReportedCall,
-    answer: Option<&VendorAnswer>,
-    now: Stamp,
-) -> Option<CallEvent> {
-    let predates_operator_change = !call.is_after_resource_and_key_change(state);
+pub(crate) fn ended(health: &Health, limits: &Limits, call: &ReportedCall, now: Stamp) -> Option<CallEvent> {
+    let predates_operator_change = !health.is_after_operator_change(limits, call);
     if predates_operator_change {
         return None;
     }
     if call.was_reported {
         return None;
     }
-    let kind = outcome_kind(state, call, answer, now);
+    let kind = outcome_kind(limits, call, now);
     let granted_at = call.stored_permit.map_or(now.cluster, |permit| permit.granted_at);
-    Some(CallEvent { permit: call.permit, granted_at, ..event(state, &call.caller, call.cost, kind, now) })
+    Some(CallEvent {
+        permit: call.permit,
+        granted_at,
+        ..event(health, limits, &call.caller, call.cost, kind, now)
+    })
 }
 
 /// Classifies the outcome of a call for the controller.
-fn outcome_kind(
-    state: &ResourceState,
-    call: &ReportedCall,
-    answer: Option<&VendorAnswer>,
-    now: Stamp,
-) -> CallEventKind {
-    let failed = |kind| CallEventKind::Failed(Box::new(failure(state, call, answer, kind, now)));
+fn outcome_kind(limits: &Limits, call: &ReportedCall, now: Stamp) -> CallEventKind {
+    let failed = |kind| CallEventKind::Failed(Box::new(failure(limits, call, kind, now)));
     if let Some(permit) = call.stored_permit
         && call.outcome == CallOutcome::NotSent
         && !permit.debits.is_empty()
         && !permit.was_silent
-        && arrival::is_too_old_to_use(state, permit, now)
+        && limits.is_too_old_to_use(permit, now)
     {
         return CallEventKind::ReturnedLate(now.cluster.since(permit.granted_at));
     }
@@ -78,7 +64,7 @@ fn outcome_kind(
         CallOutcome::Ok | CallOutcome::ClientError => CallEventKind::Served,
         CallOutcome::NotSent | CallOutcome::Unknown => CallEventKind::Inconclusive,
         CallOutcome::Throttled => failed(FailureKind::Refused),
-        CallOutcome::ServerError if answer.is_some_and(|answer| answer.status == 503) => {
+        CallOutcome::ServerError if call.answer.is_some_and(|answer| answer.status == 503) => {
             failed(FailureKind::Unavailable)
         }
         CallOutcome::ServerError | CallOutcome::Timeout => failed(FailureKind::Error),
@@ -87,7 +73,8 @@ fn outcome_kind(
 
 /// An event without a permit, as if the call had been granted now.
 fn event(
-    state: &ResourceState,
+    health: &Health,
+    limits: &Limits,
     caller: &CallLabels,
     cost: u64,
     kind: CallEventKind,
@@ -95,10 +82,10 @@ fn event(
 ) -> CallEvent {
     let call = caller.scope_with_endpoint();
     CallEvent {
-        resource: state.effective.name.clone(),
+        resource: limits.definition().name.clone(),
         // The epoch changes when an operator edits or resumes the resource, which makes the controller start
         // afresh.
-        epoch: state.epoch(),
+        epoch: health.epoch(limits),
         permit: None,
         granted_at: now.cluster,
         labels: call.labels,
@@ -110,38 +97,32 @@ fn event(
 
 /// Describes a failed call. Its `group` is the widest set of calls that the failure can concern, usually all
 /// calls of its API key.
-fn failure(
-    state: &ResourceState,
-    call: &ReportedCall,
-    answer: Option<&VendorAnswer>,
-    kind: FailureKind,
-    now: Stamp,
-) -> CallFailure {
+fn failure(limits: &Limits, call: &ReportedCall, kind: FailureKind, now: Stamp) -> CallFailure {
     let no_answer = VendorAnswer::default();
-    let answer = answer.unwrap_or(&no_answer);
-    let feedback = &*state.effective.feedback;
-    let group = FailureScope::of(state, call, answer).group;
+    let answer = call.answer.unwrap_or(&no_answer);
+    let feedback = &*limits.definition().feedback;
+    let group = FailureScope::of(limits, call, answer).group;
     CallFailure {
         kind,
         call_id: call.id,
-        wait: wait_of_other_calls(state, call, answer),
-        limits: limit_uses(state, &call.caller, &group, answer, now),
+        wait: wait_of_other_calls(limits, call, answer),
+        limits: limit_uses(limits, &call.caller, &group, answer, now),
         group,
         feedback: feedback.clone(),
-        has_breaker: state.effective.circuit_breaker.is_some(),
+        has_breaker: limits.definition().circuit_breaker.is_some(),
     }
 }
 
 /// The current use of each limit that may explain the failure of a call.
 fn limit_uses(
-    state: &ResourceState,
+    limits: &Limits,
     caller: &CallLabels,
     group: &CallScope,
     answer: &VendorAnswer,
     now: Stamp,
 ) -> Vec<LimitUse> {
     let mut uses = Vec::new();
-    for (limit_index, limit) in state.effective.limits.iter().enumerate() {
+    for (limit_index, limit) in limits.definition().limits.iter().enumerate() {
         // Skip limits that are not enforced, that are not the vendor's, that count another unit than the cost
         // (such as tokens), or that do not apply.
         if limit.shadow || limit.catch_all || limit.dimension.is_some() || !limit.counts(caller.operation) {
@@ -149,14 +130,14 @@ fn limit_uses(
         }
         // Skip a concurrency limit that calls outside the group also use, because lowering it would slow
         // those calls too.
-        if limit.kind.concurrency().is_some() && counts_calls_outside(&state.effective, limit, group) {
+        if limit.kind.concurrency().is_some() && counts_calls_outside(limits.definition(), limit, group) {
             continue;
         }
         let Some(scope_value) = caller.scope_value(limit.scope) else { continue };
-        let used = match &state.limits[limit_index].counters {
-            Counters::Rate(counters) => {
-                counters.get(&scope_value).map(|counter| counter.used(state.counter_params(limit_index), now))
-            }
+        let used = match &limits.states()[limit_index].counters {
+            Counters::Rate(counters) => counters
+                .get(&scope_value)
+                .map(|counter| counter.used(limits.counter_params(limit_index), now)),
             Counters::Slots(counters) => {
                 let slots = counters.get(&scope_value).zip(limit.kind.concurrency());
                 slots.map(|(slots, params)| slots.counting(params, now.cluster))

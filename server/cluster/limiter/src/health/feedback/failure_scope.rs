@@ -6,11 +6,10 @@
 //! limits that apply to the call.
 
 use crate::{
-    call::ReportedCall,
+    call::{CallLabels, ReportedCall},
     health::rates::Rates,
-    limits::{CallLabels, enforced_limit_index},
+    limits::Limits,
     model::{CallLabel, CallOutcome, CallScope, Limit, LogVersion, Nanos, Resource, Scope, VendorAnswer},
-    resource::ResourceState,
 };
 
 /// The subject that presets give to all calls whose user is unknown.
@@ -27,7 +26,7 @@ pub(crate) struct FailureScope {
 
 impl FailureScope {
     /// Determines which calls the failure of `call` may affect.
-    pub fn of(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswer) -> FailureScope {
+    pub fn of(limits: &Limits, call: &ReportedCall, answer: &VendorAnswer) -> FailureScope {
         let mut group = CallScope::of_key(call.key.clone());
         // Use all calls of the key, unless the call was throttled. A server error may come from a single
         // broken endpoint, so it is not known to affect that whole group.
@@ -36,11 +35,11 @@ impl FailureScope {
         }
 
         // Narrow the group to the calls that the vendor counts together with the refused call.
-        let stated = stated_labels(state, call, answer);
+        let stated = stated_labels(limits, call, answer);
         let is_endpoint_only = (answer.is_endpoint_only
             && call.log_version >= LogVersion::WAITS_DELAY_FEWER_CALLS)
-            || guessed_wait(state, call, answer).is_some();
-        for label in stated.clone().unwrap_or_else(|| labels_of_limits(state, call)) {
+            || guessed_wait(limits, call, answer).is_some();
+        for label in stated.clone().unwrap_or_else(|| labels_of_limits(limits, call)) {
             match label {
                 CallLabel::Operation if is_endpoint_only => {
                     group.operation = call.caller.endpoint_or_operation().clone()
@@ -78,7 +77,7 @@ impl FailureScope {
 
 /// The response's [guessed wait](VendorAnswer::guessed_wait). It applies only if the call has the labels that
 /// select the concerned calls, and the resource is not in shadow.
-fn guessed_wait(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswer) -> Option<Nanos> {
+fn guessed_wait(limits: &Limits, call: &ReportedCall, answer: &VendorAnswer) -> Option<Nanos> {
     if call.log_version < LogVersion::DEFAULT_WAITS_STAY_NARROW {
         return None;
     }
@@ -88,31 +87,27 @@ fn guessed_wait(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswe
         CallLabel::Consumer => call.caller.consumer.is_empty(),
         CallLabel::Subject => matches!(call.caller.subject.as_str(), "" | ANY_USER),
     });
-    let resource = &state.effective;
+    let resource = limits.definition();
     let is_in_shadow =
         resource.feedback.pace_floor_percent >= 100 && resource.limits.iter().all(|limit| limit.shadow);
     if lacks_label || is_in_shadow { None } else { Some(wait) }
 }
 
 /// How long the response asks other calls to wait.
-pub(crate) fn wait_of_other_calls(
-    state: &ResourceState,
+pub(super) fn wait_of_other_calls(
+    limits: &Limits,
     call: &ReportedCall,
     answer: &VendorAnswer,
 ) -> Option<Nanos> {
-    let wait = answer.wait.or_else(|| guessed_wait(state, call, answer))?;
-    Some(wait.min(state.effective.feedback.longest_wait))
+    let wait = answer.wait.or_else(|| guessed_wait(limits, call, answer))?;
+    Some(wait.min(limits.definition().feedback.longest_wait))
 }
 
 /// The labels by which the vendor counts the refused call, if its response or its preset says so.
-fn stated_labels(
-    state: &ResourceState,
-    call: &ReportedCall,
-    answer: &VendorAnswer,
-) -> Option<Vec<CallLabel>> {
-    let exhausted_limits = answer.exhausted.iter().filter_map(|name| enforced_limit_index(state, name));
+fn stated_labels(limits: &Limits, call: &ReportedCall, answer: &VendorAnswer) -> Option<Vec<CallLabel>> {
+    let exhausted_limits = answer.exhausted.iter().filter_map(|name| limits.enforced_position(name));
     let exhausted_limits: Vec<_> = exhausted_limits
-        .map(|index| &state.effective.limits[index])
+        .map(|index| &limits.definition().limits[index])
         .filter(|limit| may_apply(limit, call))
         .collect();
     // Ignore the named limits if they are exhausted for only one LLM model, because other models can still be
@@ -131,9 +126,9 @@ pub(crate) fn is_of_one_model(call: &ReportedCall, answer: &VendorAnswer) -> boo
 
 /// Guesses the labels by which the vendor counts calls: returns the labels that all enforced limits of the
 /// call depend on. If no limit applies to the call, uses all enforced limits of the resource.
-fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel> {
+fn labels_of_limits(limits: &Limits, call: &ReportedCall) -> Vec<CallLabel> {
     // A catch-all limit is a precaution, and says nothing about how the vendor counts.
-    let enforced = || state.effective.limits.iter().filter(|limit| !limit.shadow && !limit.catch_all);
+    let enforced = || limits.definition().limits.iter().filter(|limit| !limit.shadow && !limit.catch_all);
     if enforced().any(|limit| may_apply(limit, call)) {
         shared_labels(enforced().filter(|limit| may_apply(limit, call)))
     } else {

@@ -5,16 +5,12 @@
 use crate::{
     call::ReportedCall,
     health::rates::ramp_of,
-    limits::{
-        Counters,
-        vendor::{figures, probes},
-    },
+    limits::{Counters, Limits},
     model::{
         CallOutcome, ClusterTime, Label, LimitName, LogVersion, Nanos, PaceCause, PermitId, Scope, Stamp,
         VendorAnswer,
     },
     permits::Permit,
-    resource::ResourceState,
 };
 
 /// A limit of the resource that the vendor names as the reason for a refusal.
@@ -57,7 +53,7 @@ pub(crate) struct BlockedUntilRoom {
 /// that if it cannot tell which limits apply, because the permit is no longer stored and the report omits the
 /// operation, consumer or subject.
 pub(crate) fn block_exhausted(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     call: &ReportedCall,
     answer: &VendorAnswer,
     wait: Nanos,
@@ -66,10 +62,9 @@ pub(crate) fn block_exhausted(
     // Keep only the limits that apply to this call: a vendor's response may name both the read and the write
     // limit.
     let applicable: Vec<_> =
-        answer.exhausted.iter().filter_map(|name| named_limit(state, call, name)).collect();
-    let has_known_scope = |name| {
-        figures::enforced_limit_index(state, name).is_some_and(|index| is_scope_known(state, call, index))
-    };
+        answer.exhausted.iter().filter_map(|name| named_limit(limits, call, name)).collect();
+    let has_known_scope =
+        |name| limits.enforced_position(name).is_some_and(|index| is_scope_known(limits, call, index));
     let affects_only_some_calls =
         applicable.iter().all(|limit| limit.is_narrow) && answer.exhausted.iter().all(has_known_scope);
     if applicable.is_empty() || !affects_only_some_calls {
@@ -79,7 +74,7 @@ pub(crate) fn block_exhausted(
     // Try to block every limit, even if one of them cannot be stored.
     let mut result = BlockResult::NoRoom;
     for limit in &applicable {
-        let is_stored = try_block(state, limit, until, PaceCause::Pause, call.log_version, now);
+        let is_stored = try_block(limits, limit, until, PaceCause::Pause, call.log_version, now);
         if is_stored {
             result = BlockResult::Blocked;
         }
@@ -94,14 +89,14 @@ pub(crate) fn block_exhausted(
 /// would refuse any earlier call. Ignores reports about a past window, and about calls that were permitted
 /// before an operator last defined or resumed the resource.
 pub(crate) fn block_until_room(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     call: &ReportedCall,
     answer: &VendorAnswer,
     now: Stamp,
 ) -> BlockedUntilRoom {
     let is_new_refusal = call.outcome == CallOutcome::Throttled && !call.was_reported;
     let Some((id, permit)) = call.permit.zip(call.stored_permit) else { return BlockedUntilRoom::default() };
-    if !is_new_refusal || !call.is_after_resource_change(state) {
+    if !is_new_refusal || !limits.is_after_operator_change(call) {
         return BlockedUntilRoom::default();
     }
 
@@ -110,19 +105,19 @@ pub(crate) fn block_until_room(
         fully_blocked_keys: Vec::new(),
     };
     for name in &answer.exhausted {
-        let limit = named_limit(state, call, name);
-        let room_in = limit.as_ref().and_then(|limit| time_until_room(state, id, permit, limit, now));
+        let limit = named_limit(limits, call, name);
+        let room_in = limit.as_ref().and_then(|limit| exhausted_for(limits, id, permit, limit, now));
         let Some((limit, room_in)) = limit.zip(room_in) else {
             blocked.needs_no_wider_pause = false;
             continue;
         };
         // If the counter tracks use outside Tollgate, that use already stops grants, so the block may end
         // sooner.
-        let longest = probes::longest_block(state, call, answer, limit.index, &limit.scope_value);
+        let longest = limits.longest_block(call, answer, limit.index, &limit.scope_value);
         let until = now.cluster + room_in.min(longest);
-        let is_stored = try_block(state, &limit, until, PaceCause::Refusals, call.log_version, now);
+        let is_stored = try_block(limits, &limit, until, PaceCause::Refusals, call.log_version, now);
         blocked.needs_no_wider_pause &= is_stored && limit.is_narrow;
-        if limit.blocks_all_calls(state) {
+        if limit.blocks_all_calls(limits) {
             blocked.fully_blocked_keys.push((limit.scope_value, until));
         }
     }
@@ -132,42 +127,42 @@ pub(crate) fn block_until_room(
 /// Blocks the limit until the time `until`. Returns `false` if the limit cannot store another blocked key,
 /// consumer or subject.
 fn try_block(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     limit: &NamedLimit,
     until: ClusterTime,
     cause: PaceCause,
     log_version: LogVersion,
     now: Stamp,
 ) -> bool {
-    let definition = &state.effective;
+    let definition = limits.definition();
     // Plan the ramp after the block. If the block stops all calls, the caller
     // sets a ramp for the whole key instead.
     let ramp =
         ramp_of(&definition.limits[limit.index].kind, &definition.feedback, log_version, until, now.cluster);
-    let ramp = if limit.blocks_all_calls(state) { None } else { ramp.map(|ramp| ramp.because(cause)) };
-    state.limits[limit.index].reported.block(&limit.scope_value, until, ramp, now.cluster)
+    let ramp = if limit.blocks_all_calls(limits) { None } else { ramp.map(|ramp| ramp.because(cause)) };
+    limits.block(limit.index, &limit.scope_value, until, ramp, now.cluster)
 }
 
 impl NamedLimit {
     /// Whether this limit applies to every call of the key or resource, so that blocking it stops all of
     /// them. If so, the gradual recovery of the rate after the block applies to the whole key or resource,
     /// and not only to this limit.
-    fn blocks_all_calls(&self, state: &ResourceState) -> bool {
+    fn blocks_all_calls(&self, limits: &Limits) -> bool {
         // A limit with a dimension, such as LLM tokens, does not stop the calls that use none of it.
-        !self.is_narrow && state.effective.limits[self.index].dimension.is_none()
+        !self.is_narrow && limits.definition().limits[self.index].dimension.is_none()
     }
 }
 
 /// Whether the report has enough information to tell if the limit at `index` applies to the call, and which
 /// counter it uses. That is always so if the permit is still stored. Otherwise the report itself must name
 /// the operation, consumer or subject that the limit depends on.
-fn is_scope_known(state: &ResourceState, call: &ReportedCall, index: usize) -> bool {
+fn is_scope_known(limits: &Limits, call: &ReportedCall, index: usize) -> bool {
     if call.stored_permit.is_some() {
         return true;
     }
-    let limit = &state.effective.limits[index];
+    let limit = &limits.definition().limits[index];
     let operation = call.caller.operation;
-    if operation.is_empty() && !limit.operations.is_empty() && !state.effective.has_exclusions() {
+    if operation.is_empty() && !limit.operations.is_empty() && !limits.definition().has_exclusions() {
         return false;
     }
     if !limit.counts(operation) {
@@ -178,9 +173,9 @@ fn is_scope_known(state: &ResourceState, call: &ReportedCall, index: usize) -> b
 }
 
 /// The limit of that name, if it is enforced and applies to the call.
-fn named_limit(state: &ResourceState, call: &ReportedCall, name: &LimitName) -> Option<NamedLimit> {
-    let index = figures::enforced_limit_index(state, name)?;
-    let limit = &state.effective.limits[index];
+fn named_limit(limits: &Limits, call: &ReportedCall, name: &LimitName) -> Option<NamedLimit> {
+    let index = limits.enforced_position(name)?;
+    let limit = &limits.definition().limits[index];
     let scope_value = call.caller.scope_value(limit.scope)?;
     let is_narrow = !limit.operations.is_empty() || matches!(limit.scope, Scope::Consumer | Scope::Subject);
     limit.counts(call.caller.operation).then_some(NamedLimit { index, scope_value, is_narrow })
@@ -188,18 +183,18 @@ fn named_limit(state: &ResourceState, call: &ReportedCall, name: &LimitName) -> 
 
 /// How long a limit that the vendor has just reported as exhausted will stay so. `None` for a concurrency
 /// limit, whose slots free unpredictably, and for an outdated report.
-fn time_until_room(
-    state: &ResourceState,
+fn exhausted_for(
+    limits: &Limits,
     id: PermitId,
     permit: &Permit,
     limit: &NamedLimit,
     now: Stamp,
 ) -> Option<Nanos> {
-    let Counters::Rate(counters) = &state.limits[limit.index].counters else { return None };
+    let Counters::Rate(counters) = &limits.states()[limit.index].counters else { return None };
     let counter = counters.get(&limit.scope_value)?;
-    let params = state.counter_params(limit.index);
+    let params = limits.counter_params(limit.index);
     let granted_at = now.before(now.cluster.since(permit.granted_at));
-    let is_outdated = state.limits[limit.index].reported.is_outdated(&limit.scope_value, id);
+    let is_outdated = limits.states()[limit.index].reported.is_outdated(&limit.scope_value, id);
     if is_outdated || !counter.is_of_this_window(params, granted_at, now) {
         return None;
     }

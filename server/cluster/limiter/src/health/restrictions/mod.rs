@@ -6,7 +6,7 @@
 //! that the vendor has stated, as in `Retry-After`, and by restrictions that the controller on the Raft
 //! leader has inferred from failed calls.
 
-pub(crate) mod restrict;
+mod restrict;
 pub(super) mod scope;
 
 use minicbor::{Decode, Encode};
@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 use self::scope::{RestrictedScope, StatedWait};
 use super::gate::Gate;
 use crate::{
+    call::CallLabels,
     collections::{CowMap, StaticDefault},
     model::{
         CallScope, CallShapes, ClusterTime, Label, PaceStatus, Pause, ProbedPause, RefusedCalls, Restriction,
@@ -46,6 +47,14 @@ pub(crate) struct Restrictions {
 pub(crate) struct ScopedCall {
     pub labels: CallScope,
     pub endpoint: Label,
+}
+
+impl CallLabels<'_> {
+    /// The result of `scope`, plus the endpoint. Restrictions (pauses and reduced rates after failures) match
+    /// calls by both.
+    pub(in crate::health) fn scope_with_endpoint(&self) -> ScopedCall {
+        ScopedCall { labels: self.scope(), endpoint: self.endpoint_or_operation().clone() }
+    }
 }
 
 impl ScopedCall {

@@ -2,7 +2,7 @@
 //!
 //! They have two sources. A *stated wait* comes from the vendor, for example in `Retry-After`. A
 //! *restriction* comes from the controller, which runs on the Raft leader and infers from failed calls how to
-//! slow down. `restrictions.rs` stores one `RestrictedScope` per group. It calls `gate` before a permit is
+//! slow down. `mod.rs` stores one `RestrictedScope` per group. It calls `gate` before a permit is
 //! granted, and `record_grant` afterwards.
 
 use minicbor::{Decode, Encode};
@@ -113,7 +113,7 @@ impl RestrictedScope {
                 self.own_waits_until = until;
                 self.wait = None;
             }
-            // Reduced slots are stored with their concurrency limit instead (`restricted_slots.rs`), and a
+            // Reduced slots are stored with their concurrency limit instead (`limits/reduced_slots.rs`), and a
             // tolerance with its resource.
             Restriction::Slots(_) | Restriction::Tolerance(_) | Restriction::ConsumerTolerance(_) => {}
         }

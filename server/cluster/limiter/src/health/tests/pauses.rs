@@ -155,7 +155,7 @@ fn check_permits_are_unchanged(
     after: &Limiter,
     command: &Command,
 ) -> Result<(), TestCaseError> {
-    let mut expected = without_command.permits.clone();
+    let mut expected = without_command.permits.table().clone();
     if let Command::Report(report) = command
         && let Some(id) = report.permit
     {
@@ -180,8 +180,11 @@ fn check_permits_are_unchanged(
             }
         }
     }
-    prop_assert!(expected == after.permits, "the command changed a permit");
-    prop_assert!(without_command.request_ids == after.request_ids, "the command changed the request ids");
+    prop_assert!(expected == *after.permits.table(), "the command changed a permit");
+    prop_assert!(
+        without_command.permits.request_ids() == after.permits.request_ids(),
+        "the command changed the request ids"
+    );
     Ok(())
 }
 

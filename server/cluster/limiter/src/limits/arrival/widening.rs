@@ -3,27 +3,66 @@
 //! The definition and its counters stay as they are. Each permit is debited with its own tolerance, so it
 //! keeps that margin when the wider tolerance ends.
 
+use super::lateness::{Lateness, WidenedTolerance};
 use crate::{
     counter::RateCounter,
-    limits::{limit::Counters, request::Demand},
-    model::{Label, LimitKind, LogVersion, Nanos, Stamp},
-    resource::ResourceState,
+    limits::{Limits, limit::Counters, request::Demand},
+    model::{ClusterTime, Label, LimitKind, LogVersion, Nanos, Stamp},
 };
+
+impl Limits {
+    /// Widens the dispatch tolerance of one consumer, or of all if that is `None`.
+    pub(crate) fn widen_tolerance(
+        &mut self,
+        consumer: Option<&Label>,
+        tolerance: Nanos,
+        until: ClusterTime,
+        now: ClusterTime,
+    ) {
+        let widened = Some(WidenedTolerance { tolerance, since: now, until });
+        let arrivals = &mut self.arrivals;
+        if let Some(consumer) = consumer {
+            return arrivals.late_consumers.set(consumer, Lateness { widened, ..Lateness::default() });
+        }
+        arrivals.widened = widened;
+        // The delay explains the permits that came back, so they no longer suggest that calls are sent late.
+        arrivals.late_calls = 0;
+        arrivals.late_consumers.clear_scores();
+    }
+
+    /// The wider tolerances that are in force, each with its consumer. `None` stands for all consumers.
+    pub(crate) fn widenings(
+        &self,
+        now: ClusterTime,
+    ) -> impl Iterator<Item = (Option<&Label>, WidenedTolerance)> {
+        let of_all = self.arrivals.widened.filter(|widened| now < widened.until);
+        let of_consumers =
+            self.arrivals.late_consumers.widened_at(now).map(|(name, widened)| (Some(name), widened));
+        of_consumers.chain(of_all.map(|widened| (None, widened)))
+    }
+
+    /// The widest tolerance that is in force for `consumer`, or for any consumer if that is `None`.
+    pub(crate) fn widest_tolerance(&self, consumer: Option<&Label>, now: ClusterTime) -> Option<Nanos> {
+        let applying =
+            self.widenings(now).filter(|(name, _)| consumer.is_none() || name.is_none() || *name == consumer);
+        applying.map(|(_, widened)| widened.tolerance).max()
+    }
+}
 
 /// The part of the controller's widening that all enforced limits of the request can allow for.
 pub(crate) fn for_request(
-    state: &ResourceState,
+    limits: &Limits,
     consumer: &Label,
     demands: &[Demand],
     log_version: LogVersion,
     now: Stamp,
 ) -> Option<Nanos> {
-    let mut by = state
+    let mut by = limits
         .widest_tolerance(Some(consumer), now.cluster)?
-        .saturating_sub(state.effective.dispatch_tolerance);
-    for demand in demands.iter().filter(|demand| !state.effective.limits[demand.limit].shadow) {
-        let params = state.counter_params(demand.limit);
-        match &state.limits[demand.limit].counters {
+        .saturating_sub(limits.effective.dispatch_tolerance);
+    for demand in demands.iter().filter(|demand| !limits.effective.limits[demand.limit].shadow) {
+        let params = limits.counter_params(demand.limit);
+        match &limits.states[demand.limit].counters {
             Counters::Rate(_)
                 if matches!(params.kind, LimitKind::TokenBucket(_))
                     && log_version >= LogVersion::BUCKETS_HOLD_TOKENS => {}

@@ -15,11 +15,11 @@ use super::{BudgetContext, share::Share};
 use crate::{
     counter::{CounterParams, RateCounter, aligned_with_limit, parts_per_unit, share_parts},
     limits::{
+        Limits,
         limit::{Counters, LimitState},
         request::Demand,
     },
     model::{Budget, BudgetName, Concurrency, LimitKind, Nanos, Resource, Stamp, WallTime},
-    resource::ResourceState,
 };
 
 const NEVER: Nanos = Nanos::MAX;
@@ -58,16 +58,16 @@ pub(crate) struct Reserved {
 impl<'a> Claim<'a> {
     pub(crate) fn new(
         budget_context: &BudgetContext<'a>,
-        state: &'a ResourceState,
+        limits: &'a Limits,
         demand: &'a Demand,
     ) -> Claim<'a> {
-        let limit = &state.limits[demand.limit];
+        let limit = &limits.states[demand.limit];
         let own_share =
             budget_context.own.and_then(|own| limit.shares.iter().find(|share| share.budget == own.name));
         Claim {
             resource: budget_context.resource,
             limit,
-            params: state.counter_params(demand.limit),
+            params: limits.counter_params(demand.limit),
             demand,
             own_share,
             counter_override: None,
@@ -75,7 +75,7 @@ impl<'a> Claim<'a> {
     }
 
     /// The same claim, checked against `whole` in place of the limit's counter.
-    pub(crate) fn with_limit_counter(self, whole: &'a RateCounter) -> Claim<'a> {
+    pub(super) fn with_limit_counter(self, whole: &'a RateCounter) -> Claim<'a> {
         Claim { counter_override: Some(whole), ..self }
     }
 
@@ -102,7 +102,7 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until the requested amount fits under the ceiling of the consumer's budget.
-    pub(crate) fn wait_for_ceiling(&self, time: Stamp) -> Nanos {
+    pub(super) fn wait_for_ceiling(&self, time: Stamp) -> Nanos {
         let Some(share) = self.own_share else { return Nanos::ZERO };
         match &share.used {
             Counters::Slots(_) => self.slots_wait(share, &share.ceiling, time),

@@ -42,10 +42,9 @@ pub(super) mod debit;
 pub(super) mod share;
 
 use self::claim::Claim;
-use super::{operations, request::Demand, vendor::probes::Probe};
-use crate::{
-    model::{Acquire, Budget, BudgetCause, Label, Limit, LimitKind, Nanos, Resource, Stamp, Violation},
-    resource::ResourceState,
+use super::{Limits, operations, request::Demand, vendor::probes::Probe};
+use crate::model::{
+    Acquire, Budget, BudgetCause, Label, Limit, LimitKind, Nanos, Resource, Stamp, Violation,
 };
 
 /// The budgets of a resource as they apply to one consumer.
@@ -82,15 +81,15 @@ impl<'a> BudgetContext<'a> {
     /// Returns how long after `at` the request must wait for budgets, and the cause: the ceiling of its own
     /// budget, or the reserve of another budget. Returns `None` if it need not wait. Ignores the budget's
     /// weekly schedule. The wait may be an underestimate, but never an overestimate.
-    pub(crate) fn wait(&self, state: &ResourceState, demand: &Demand, at: Stamp) -> Option<BudgetWait> {
-        let claim = Claim::new(self, state, demand);
+    pub(crate) fn wait(&self, limits: &Limits, demand: &Demand, at: Stamp) -> Option<BudgetWait> {
+        let claim = Claim::new(self, limits, demand);
         let ceiling_wait = claim.wait_for_ceiling(at);
         let mut reserve_wait = claim.wait_for_reserves(at);
         // Use by programs outside Tollgate can leave only the reserves of idle budgets. No call would then be
         // sent, so Tollgate would never learn that the vendor has room again. An occasional request therefore
         // passes as a *probe*, which is checked against `probe.own`, a counter with only Tollgate's own use.
         if !reserve_wait.is_zero()
-            && let Some(probe) = Probe::of(state, demand, at)
+            && let Some(probe) = Probe::of(limits, demand, at)
         {
             let wait_as_probe =
                 claim.with_limit_counter(&probe.own).wait_for_reserves(at.after(probe.due_in));

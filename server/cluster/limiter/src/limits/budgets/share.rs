@@ -44,7 +44,7 @@ pub(crate) struct Share {
     pub used: Counters,
 }
 
-/// Identifies a budget's share within its resource. Like a [`crate::state::LimitId`], it is never reused.
+/// Identifies a budget's share within its resource. Like a [`crate::limits::LimitId`], it is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(crate) struct ShareId(#[n(0)] pub u64);

@@ -14,8 +14,8 @@ use self::weight::{CounterMemory, MAX_COUNTER_BYTES};
 use super::{budgets::budget_of, request::Demand};
 use crate::{
     Limiter,
-    model::{Acquire, CommandError, TokenId, TokenQuota},
-    resource::ResourceState,
+    encoding::stored_fields,
+    model::{Acquire, CommandError, ResourceName, TokenId, TokenQuota},
 };
 
 /// The approximate number of counters that one request may check for idleness, so that it does not stall
@@ -26,13 +26,18 @@ const CHECKED_COUNTERS_MAX: usize = 256;
 /// have none.
 const VISITED_RESOURCES_MAX: usize = 64;
 
-/// The memory use of all counters, each at its largest possible size. It is derived from the resources, and
-/// is not encoded.
+/// The memory use of all counters, each at its largest possible size. The amounts are derived from the resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CounterBytes {
     all: u64,
     by_team: BTreeMap<TokenId, u64>,
+    /// The resource at which the last sweep for idle counters stopped.
+    swept: Option<ResourceName>,
 }
+
+stored_fields!(CounterBytes {
+    9 => swept unless Option::is_none;
+});
 
 impl CounterBytes {
     pub(crate) fn get(&self) -> u64 {
@@ -42,7 +47,7 @@ impl CounterBytes {
     /// A copy of the total without the per-team amounts, for a copy of the limiter on which grants are only
     /// tried out.
     pub(crate) fn without_teams(&self) -> CounterBytes {
-        CounterBytes { all: self.all, by_team: BTreeMap::new() }
+        CounterBytes { all: self.all, ..CounterBytes::default() }
     }
 
     /// Updates the totals after the memory use of a resource's counters changed from `before` to `after`.
@@ -129,8 +134,9 @@ impl Limiter {
     /// Whether granting the request would create a new counter in the limit of `demand`.
     fn needs_new_counter(&self, acquire: &Acquire, demand: &Demand) -> bool {
         let Some(state) = self.resources.get(&acquire.resource) else { return false };
-        let budget = budget_of(&state.effective, &acquire.consumer);
-        demand.fits && state.lacks_counter(demand.limit, &demand.scope_value, &acquire.consumer, budget)
+        let budget = budget_of(state.definition(), &acquire.consumer);
+        demand.fits
+            && state.limits.lacks_counter(demand.limit, &demand.scope_value, &acquire.consumer, budget)
     }
 
     /// Drops idle counters from the next few resources, in round-robin order.
@@ -138,20 +144,20 @@ impl Limiter {
         let mut checked = 0;
         for _ in 0..VISITED_RESOURCES_MAX {
             // Continue after the resource that was swept last, and start again from the first at the end.
-            let next = self.resources.names_after(self.swept.as_ref()).next();
+            let next = self.resources.names_after(self.counter_bytes.swept.as_ref()).next();
             let Some(name) = next.or_else(|| self.resources.names_after(None).next()).cloned() else {
                 return;
             };
             // Only counters per key, consumer or subject can be dropped. Check for them first, because
             // `get_mut` copies a resource that a snapshot shares.
-            if self.resources.get(&name).is_some_and(ResourceState::has_scoped_counters)
+            if self.resources.get(&name).is_some_and(|state| state.limits.has_scoped_counters())
                 && let Some(state) = self.resources.get_mut(&name)
             {
-                let before = state.counter_memory();
-                checked += state.sweep(self.now);
-                self.counter_bytes.change(before, state.counter_memory());
+                let before = state.limits.counter_memory();
+                checked += state.limits.sweep(self.now);
+                self.counter_bytes.change(before, state.limits.counter_memory());
             }
-            self.swept = Some(name);
+            self.counter_bytes.swept = Some(name);
             if checked >= CHECKED_COUNTERS_MAX {
                 return;
             }

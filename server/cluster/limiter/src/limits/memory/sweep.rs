@@ -6,30 +6,30 @@
 use crate::{
     counter::{CounterParams, RateCounter},
     limits::{
+        Limits,
         budgets::share::Share,
         limit::{Counters, LimitState, counter_params_of},
         scoped::Scoped,
     },
     model::{Scope, Stamp},
-    resource::ResourceState,
 };
 
 /// How many of a limit's counters each cleanup pass examines, looking for idle counters to drop.
 const CHECKED_PER_SWEEP: usize = 64;
 
-impl ResourceState {
+impl Limits {
     /// Checks a batch of the resource's counters, including those of budgets and consumers, and drops the
     /// idle ones. Returns the number checked.
     pub(crate) fn sweep(&mut self, now: Stamp) -> usize {
-        let ResourceState { effective: definition, limits, .. } = self;
-        let limits = definition.limits.iter().zip(limits);
-        limits.map(|(limit, state)| state.sweep(limit.scope, counter_params_of(definition, limit), now)).sum()
+        let Limits { effective: definition, states, .. } = self;
+        let states = definition.limits.iter().zip(states);
+        states.map(|(limit, state)| state.sweep(limit.scope, counter_params_of(definition, limit), now)).sum()
     }
 
     /// Whether the resource has any per-key, per-consumer or per-subject counters. Only these counters are
     /// dropped when idle.
-    pub(crate) fn has_scoped_counters(&self) -> bool {
-        let mut limits = self.effective.limits.iter().zip(&self.limits);
+    pub(super) fn has_scoped_counters(&self) -> bool {
+        let mut limits = self.effective.limits.iter().zip(&self.states);
         limits.any(|(limit, state)| match limit.scope {
             Scope::Resource => state.by_consumer.len() > 0,
             _ => state.counter_count() > 0,

@@ -1,28 +1,18 @@
 //! Estimates the memory that counters use, so that the total across all resources can be bounded.
 
 use crate::{
+    counter::counter_bytes,
     limits::{
+        Limits,
         budgets::share::Share,
         limit::{Counters, LimitState},
     },
-    model::{Budget, Label, LimitKind, TokenId},
-    resource::ResourceState,
+    model::{Budget, Label, TokenId},
 };
 
 /// The maximum memory for counters across all resources, with each counter at its largest possible size.
 /// Documented in the public API.
 pub(crate) const MAX_COUNTER_BYTES: u64 = if cfg!(test) { 16 << 20 } else { 3 << 30 };
-
-/// The overhead of a counter: the name of its key, consumer or subject, and its entry in a map that is half
-/// full.
-const COUNTER_OVERHEAD_BYTES: u64 = 512;
-
-/// The maximum memory that a token bucket needs to track how much of each past debit is refundable. See
-/// `counter/dips.rs`.
-const REFUND_HISTORY_BYTES: u64 = 2 << 10;
-
-/// The size of one sub-bucket: a short interval of a sliding window, with the amount granted in it.
-const SUB_BUCKET_BYTES: u64 = 16;
 
 /// The memory that a resource's counters use, and the team whose memory quota it counts against.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,39 +21,32 @@ pub(crate) struct CounterMemory {
     pub team: Option<TokenId>,
 }
 
-/// The maximum size of one counter of this kind. Held slots are excluded, because the bound on leases covers
-/// them.
-fn counter_bytes(kind: &LimitKind) -> u64 {
-    match kind {
-        LimitKind::TokenBucket(_) => COUNTER_OVERHEAD_BYTES + REFUND_HISTORY_BYTES,
-        LimitKind::SlidingWindow(window) => {
-            // `counter/sliding_window.rs` derives this bound. The buffer grows by doubling.
-            let sub_buckets = u64::from(window.resolution) * 3 / 2 + 2;
-            COUNTER_OVERHEAD_BYTES + SUB_BUCKET_BYTES * sub_buckets.next_power_of_two()
-        }
-        _ => COUNTER_OVERHEAD_BYTES,
-    }
-}
-
-impl ResourceState {
+impl Limits {
     /// The memory that the resource's counters use, including those of budgets.
     pub(crate) fn counter_memory(&self) -> CounterMemory {
-        let limits = self.effective.limits.iter().zip(&self.limits);
+        let limits = self.effective.limits.iter().zip(&self.states);
         let bytes =
             limits.map(|(limit, state)| counter_bytes(&limit.kind) * state.counter_count() as u64).sum();
         CounterMemory { bytes, team: self.memory_charged_to }
     }
 
+    /// Charges all counters to `team`, if its request has added one since their memory was `before`.
+    pub(crate) fn charge_new_counters(&mut self, team: Option<TokenId>, before: CounterMemory) {
+        if team.is_some() && self.counter_memory().bytes > before.bytes {
+            self.memory_charged_to = team;
+        }
+    }
+
     /// Whether granting a request could add a counter to the limit: for its scope value, for the
     /// consumer's budget, or for tracking the consumer's usage.
-    pub(crate) fn lacks_counter(
+    pub(super) fn lacks_counter(
         &self,
         limit_index: usize,
         scope_value: &Label,
         consumer: &Label,
         budget: Option<&Budget>,
     ) -> bool {
-        let LimitState { counters, shares, by_consumer, .. } = &self.limits[limit_index];
+        let LimitState { counters, shares, by_consumer, .. } = &self.states[limit_index];
         // A budget's share of the limit has counters of its own.
         let share = budget.and_then(|budget| shares.iter().find(|share| share.budget == budget.name));
         let share_lacks_counter = share.is_some_and(|share| !share.used.contains(scope_value));
@@ -77,7 +60,7 @@ impl ResourceState {
 
 impl LimitState {
     /// The number of the limit's counters, including the counters of its budgets and consumers.
-    pub(crate) fn counter_count(&self) -> usize {
+    pub(super) fn counter_count(&self) -> usize {
         let of_share = |share: &Share| share.reserve_used.len() + share.used.len();
         self.counters.len() + self.shares.iter().map(of_share).sum::<usize>() + self.by_consumer.len()
     }

@@ -1,24 +1,24 @@
 //! Installs a definition, and converts the counters of each old limit to the parameters of the limit that
 //! succeeds it.
 //!
-//! This is the common step of an operator's edit (`redefine.rs`) and of adopting an amount that the vendor
-//! reports (`vendor_figures/tighten.rs`). A limit that succeeds no old limit starts with new counters.
+//! This is the common step of an operator's edit (`mod.rs`) and of adopting an amount that the vendor
+//! reports (`vendor/tighten.rs`). A limit that succeeds no old limit starts with new counters.
 
 use crate::{
     collections::{LazyDefault, Shared},
     counter::CounterParams,
     limits::{
+        Limits,
         budgets::share::{Share, ShareId},
         limit::{Counters, LimitState, counter_params_of, divided_limit},
     },
     model::{Limit, LogVersion, Resource, Stamp},
-    resource::ResourceState,
 };
 
-impl ResourceState {
+impl Limits {
     /// Makes `definition` the effective definition. For each of its limits, `predecessors` holds the position
     /// of the old limit whose state it inherits.
-    pub(crate) fn install_definition(
+    pub(in crate::limits) fn install_definition(
         &mut self,
         definition: Resource,
         predecessors: &[Option<usize>],
@@ -27,8 +27,8 @@ impl ResourceState {
     ) {
         let old = std::mem::replace(&mut self.effective, Shared::new(definition));
         let new = self.effective.clone();
-        let old_states = std::mem::take(&mut self.limits);
-        self.limits = new
+        let old_states = std::mem::take(&mut self.states);
+        self.states = new
             .limits
             .iter()
             .zip(predecessors)
@@ -107,7 +107,7 @@ impl ResourceState {
             } else {
                 LazyDefault::default()
             },
-            restricted_slots: state.restricted_slots.clone(),
+            reduced_slots: state.reduced_slots.clone(),
         }
     }
 }

@@ -9,15 +9,15 @@ use std::mem;
 
 use super::past_use::{PastUse, is_removed};
 use crate::{
+    limits::Limits,
     model::{LogVersion, Resource, Stamp, counts_against},
-    resource::ResourceState,
 };
 
-impl ResourceState {
+impl Limits {
     /// After an update, gives new and changed limits the use that removed or shortened limits have counted.
     /// `old_uses` has the rate limits of the earlier definition, with their positions. For each new limit,
     /// `predecessors` holds the position of the old limit whose counters it has inherited.
-    pub(crate) fn inherit_usage(
+    pub(super) fn inherit_usage(
         &mut self,
         old_uses: Vec<(usize, PastUse)>,
         predecessors: &[Option<usize>],

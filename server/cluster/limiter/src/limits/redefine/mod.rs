@@ -17,31 +17,25 @@ pub(super) mod past_use;
 mod take_over;
 
 use self::past_use::PastUse;
-use super::limit::{Counters, counter_params_of};
+use super::{
+    Limits,
+    limit::{Counters, counter_params_of},
+};
 use crate::{
     collections::{LazyDefault, Shared},
     model::{LogVersion, Nanos, Resource, Stamp},
-    permits::Permits,
-    resource::ResourceState,
 };
 
-impl ResourceState {
+impl Limits {
     /// Applies an operator's edit. It calls `redefine`, and from log version 5 on also debits new or changed
     /// limits with the use of the limits that they replace.
-    pub(crate) fn update(
-        &mut self,
-        definition: Resource,
-        generation: u64,
-        permits: &Permits,
-        version: LogVersion,
-        now: Stamp,
-    ) {
+    pub(crate) fn update(&mut self, definition: Resource, generation: u64, version: LogVersion, now: Stamp) {
         // Take the use by programs outside Tollgate out of the counters during the edit, so that it stays
         // refundable.
         let by_others = self.set_aside_use_by_others(&definition, now);
         let old_uses = self.past_uses();
         let predecessors = self.written_definition().compatible_predecessors(&definition);
-        self.redefine(definition, generation, permits, version, now);
+        self.redefine(definition, generation, version, now);
         if version >= LogVersion::EDITS_PRESERVE_USAGE {
             self.inherit_usage(old_uses, &predecessors, version, now);
         }
@@ -53,12 +47,12 @@ impl ResourceState {
     /// reported amount stays lowered if its definition is unchanged.
     ///
     /// The time taken is proportional to the counters of the changed limits, except for windows that only get
-    /// a new amount, and, if a disabled key is removed, to the leases.
+    /// a new amount.
     pub(crate) fn redefine(
         &mut self,
         definition: Resource,
         generation: u64,
-        permits: &Permits,
+
         version: LogVersion,
         now: Stamp,
     ) {
@@ -68,7 +62,7 @@ impl ResourceState {
         } else {
             Vec::new()
         };
-        self.redefine_from(&predecessors, definition, generation, permits, version, now);
+        self.redefine_from(&predecessors, definition, generation, version, now);
         for (index, past) in &use_to_debit_again {
             self.count_past_use(*index, past, version, now);
         }
@@ -109,16 +103,16 @@ impl ResourceState {
 
     /// Replaces the definition. For each new limit, `predecessors` holds the position of the old limit whose
     /// state it inherits.
-    pub(crate) fn redefine_from(
+    fn redefine_from(
         &mut self,
         predecessors: &[Option<usize>],
         definition: Resource,
         generation: u64,
-        permits: &Permits,
+
         version: LogVersion,
         now: Stamp,
     ) {
-        let old = self.written_if_tightened.as_ref().unwrap_or(&self.effective).clone();
+        let old = self.written_definition().clone();
 
         let effective = self.with_tightened_amounts(&old, &definition, predecessors);
         let is_tightened = effective != definition;
@@ -133,22 +127,8 @@ impl ResourceState {
         }
         self.generation = generation;
 
-        let new = self.written_if_tightened.as_ref().unwrap_or(&self.effective).clone();
-        self.drop_obsolete_feedback(&old, &new, predecessors, now);
-        self.drop_state_of_removed_keys(&old, &new, permits, now);
-    }
-
-    /// Drops the pauses and states of the keys that `new` removes. A disabled key stays disabled while live
-    /// permits use it.
-    fn drop_state_of_removed_keys(&mut self, old: &Resource, new: &Resource, permits: &Permits, now: Stamp) {
-        let ResourceState { availability, leased, .. } = self;
-        if let Some(availability) = availability.get_mut() {
-            let keys_in_use = || {
-                let live_permits = leased.iter().filter_map(|(id, ())| permits.live(*id, now.cluster));
-                live_permits.map(|permit| permit.key.clone()).collect()
-            };
-            availability.redefine(old, new, keys_in_use);
-        }
+        let new = self.written_definition().clone();
+        self.drop_obsolete_feedback(&old, &new, predecessors);
     }
 
     /// A copy of `new` in which each unchanged limit stays lowered to the amount that the vendor has
@@ -172,31 +152,17 @@ impl ResourceState {
 
     /// Drops the state that was learned from the vendor's responses and does not apply to the definition
     /// `new`.
-    fn drop_obsolete_feedback(
-        &mut self,
-        old: &Resource,
-        new: &Resource,
-        predecessors: &[Option<usize>],
-        now: Stamp,
-    ) {
-        for ((limit, old_index), state) in new.limits.iter().zip(predecessors).zip(&mut self.limits) {
+    fn drop_obsolete_feedback(&mut self, old: &Resource, new: &Resource, predecessors: &[Option<usize>]) {
+        for ((limit, old_index), state) in new.limits.iter().zip(predecessors).zip(&mut self.states) {
             let is_new_or_changed =
                 old_index.is_none_or(|old_index| old.limits[old_index].kind != limit.kind);
             if is_new_or_changed && let Some(reported) = state.reported.get_mut() {
                 reported.forget_amount();
             }
         }
-        self.conditions.redefine(old, new);
-        self.widened = None;
-        self.late_consumers.end_widenings();
-        if let Some(refused) = self.legacy_refused.get_mut() {
-            refused.keep_keys(&new.keys);
-        }
-        if let Some(restrictions) = self.restrictions.get_mut() {
-            restrictions.redefine(&new.keys, now.cluster);
-        }
-        for limit in &mut self.limits {
-            limit.restricted_slots = LazyDefault::default();
+        self.arrivals.end_widenings();
+        for limit in &mut self.states {
+            limit.reduced_slots = LazyDefault::default();
         }
     }
 
@@ -206,7 +172,7 @@ impl ResourceState {
         if lowered_by.is_zero() {
             return;
         }
-        for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
+        for (limit, state) in self.effective.limits.iter().zip(&mut self.states) {
             let params = counter_params_of(&self.effective, limit);
             if let Counters::Rate(counters) = &mut state.counters {
                 *counters = counters.map_each(|_, counter| {

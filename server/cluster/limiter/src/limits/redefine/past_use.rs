@@ -2,18 +2,18 @@
 //! definition.
 //!
 //! The vendor still counts the earlier calls, so a change must not refill a limit. `take_over.rs` and
-//! `resources/inherit_usage.rs` decide which old limit counts against which new limit.
+//! `inherit_usage.rs` decide which old limit counts against which new limit.
 
 use minicbor::{Decode, Encode};
 
 use crate::{
     counter::{CounterParams, RateCounter, WallStep},
     limits::{
+        Limits,
         limit::{Counters, counter_params_of},
         scoped::Scoped,
     },
     model::{Label, Limit, LogVersion, Nanos, Resource, Scope, Stamp},
-    resource::ResourceState,
 };
 
 /// A rate limit of an earlier definition, with its counters.
@@ -46,24 +46,24 @@ impl PastUse {
     }
 }
 
-impl ResourceState {
+impl Limits {
     /// Stores the limits that a change has dropped, if their use has not expired. It counts again if such a
     /// limit comes back.
-    pub(crate) fn remember_dropped_limits(&mut self, dropped: impl Iterator<Item = PastUse>, now: Stamp) {
+    pub(super) fn remember_dropped_limits(&mut self, dropped: impl Iterator<Item = PastUse>, now: Stamp) {
         self.dropped_limits =
             dropped.filter(|past| past.lasts_for(now).is_some()).take(Resource::MAX_LIMITS).collect();
     }
 
     /// The position and the counted use of each rate limit.
-    pub(crate) fn past_uses(&self) -> Vec<(usize, PastUse)> {
-        (0..self.limits.len())
+    pub(super) fn past_uses(&self) -> Vec<(usize, PastUse)> {
+        (0..self.states.len())
             .filter_map(|limit_index| Some((limit_index, self.past_use(limit_index)?)))
             .collect()
     }
 
     /// The counted use of the limit at `limit_index`. `None` for a concurrency limit.
-    pub(crate) fn past_use(&self, limit_index: usize) -> Option<PastUse> {
-        let Counters::Rate(counters) = &self.limits[limit_index].counters else { return None };
+    pub(in crate::limits) fn past_use(&self, limit_index: usize) -> Option<PastUse> {
+        let Counters::Rate(counters) = &self.states[limit_index].counters else { return None };
         let limit = self.effective.limits[limit_index].clone();
         let dispatch_tolerance = self.effective.dispatch_tolerance;
         Some(PastUse { limit, dispatch_tolerance, counters: counters.clone() })
@@ -71,7 +71,7 @@ impl ResourceState {
 
     /// Raises the use of the limit at `limit_index` to the use that `past` has counted, but not above the
     /// limit's size. For example, if `past` has counted 70 calls and the limit has counted 20, it debits 50.
-    pub(crate) fn count_past_use(
+    pub(super) fn count_past_use(
         &mut self,
         limit_index: usize,
         past: &PastUse,
@@ -79,7 +79,7 @@ impl ResourceState {
         now: Stamp,
     ) {
         let limit = &self.effective.limits[limit_index];
-        let Counters::Rate(counters) = &mut self.limits[limit_index].counters else { return };
+        let Counters::Rate(counters) = &mut self.states[limit_index].counters else { return };
         let params = counter_params_of(&self.effective, limit);
         // A limit has one counter for each scope value, such as a key. The empty label stands for the whole
         // resource.
@@ -119,6 +119,6 @@ impl ResourceState {
 
 /// Whether no new limit inherits the counters of the old limit at `old_index`.
 /// `predecessors` has, for each new limit, the index of the old limit whose counters it inherits.
-pub(crate) fn is_removed(old_index: usize, predecessors: &[Option<usize>]) -> bool {
+pub(super) fn is_removed(old_index: usize, predecessors: &[Option<usize>]) -> bool {
     !predecessors.contains(&Some(old_index))
 }

@@ -14,18 +14,17 @@ use std::mem;
 
 use super::past_use::{PastUse, is_removed};
 use crate::{
+    limits::Limits,
     model::{LogVersion, Resource, Stamp, counts_against},
-    permits::Permits,
-    resource::ResourceState,
 };
 
-impl ResourceState {
+impl Limits {
     /// Replaces the definition without refilling any limit.
     pub(crate) fn take_over(
         &mut self,
         definition: Resource,
         generation: u64,
-        permits: &Permits,
+        has_permits: bool,
         version: LogVersion,
         now: Stamp,
     ) {
@@ -33,8 +32,8 @@ impl ResourceState {
         // refundable.
         let by_others = self.set_aside_use_by_others(&definition, now);
         let old_uses = self.past_uses();
-        let predecessors = self.predecessors_for_take_over(&definition, now);
-        self.redefine_from(&predecessors, definition, generation, permits, version, now);
+        let predecessors = self.predecessors_for_take_over(&definition, has_permits, now);
+        self.redefine_from(&predecessors, definition, generation, version, now);
         let dropped_earlier = mem::take(&mut self.dropped_limits);
 
         self.debit_changed_limits(&old_uses, &dropped_earlier, &predecessors, version, now);
@@ -49,11 +48,16 @@ impl ResourceState {
     }
 
     /// For each limit of `definition`, the position of the old limit whose counters it inherits.
-    fn predecessors_for_take_over(&self, definition: &Resource, now: Stamp) -> Vec<Option<usize>> {
+    fn predecessors_for_take_over(
+        &self,
+        definition: &Resource,
+        has_permits: bool,
+        now: Stamp,
+    ) -> Vec<Option<usize>> {
         let mut predecessors = self.written_definition().compatible_predecessors(definition);
         // If the resource is unused, give its changed limits new counters, so that it equals an instance that
         // is created later. With inherited counters, an enlarged token bucket would not start full.
-        if !self.has_permits() && self.in_use_for(now).is_zero() {
+        if !has_permits && self.in_use_for(now).is_zero() {
             for (limit, predecessor) in definition.limits.iter().zip(&mut predecessors) {
                 if let Some(old_index) = *predecessor
                     && self.written_definition().limits[old_index].kind != limit.kind

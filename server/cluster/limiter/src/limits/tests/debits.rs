@@ -63,7 +63,7 @@ proptest! {
             let resource = limiter.resource(stamp, &name).unwrap().resource;
             exclude_late_call_margins(&resource, &mut original, &mut refunded);
             prop_assert_eq!(original, refunded);
-            prop_assert_eq!(limiter.permits.len(), after_refund.permits.len());
+            prop_assert_eq!(limiter.permits.table().len(), after_refund.permits.table().len());
             prop_assert_eq!(limiter.next_due(), after_refund.next_due());
         }
 

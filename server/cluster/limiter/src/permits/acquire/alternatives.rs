@@ -24,7 +24,7 @@ impl Limiter {
     ///
     /// The outer error means that the request is invalid. All alternatives are validated first, so that a
     /// mistake is reported at once and not only when that alternative is needed.
-    pub(crate) fn choose_resource(
+    pub(super) fn choose_resource(
         &self,
         acquire: &Acquire,
         among: RangeInclusive<u32>,
@@ -88,7 +88,7 @@ impl Limiter {
 
         // Validate against the limits as defined, not as lowered to the amounts that the vendor reports: a
         // request that exceeds only a lowered limit may fit again later.
-        request::check(self.resources.at(position).written_definition(), acquire)
+        request::check(self.resources.at(position).limits.written_definition(), acquire)
             .map_err(|violation| CommandError::Invalid(violation.of_alternative(alternative)))?;
         Ok(position)
     }

@@ -1,5 +1,12 @@
-//! Handles a request for a permit in two steps. `decide` reads the state and returns a [`Decision`].
-//! `acquire` then applies that decision, and for a grant calls `grant.rs` to debit the limits.
+//! Handles a request for a permit in two steps. `decide` reads the state and returns a [`Decision`]:
+//!
+//! 1. A retry of a granted request gets the same permit.
+//! 2. `results` says whether another request is making the same call.
+//! 3. `alternatives.rs` chooses among several resources.
+//! 4. `choose_key` finds the key that `health` lets pass, and whose `limits` have the most room.
+//!
+//! `acquire` then applies that decision, and for a grant calls `grant.rs`. The queries of the leader and its
+//! queue call `decide` too, so they can never disagree with the log.
 
 mod alternatives;
 mod grant;
@@ -11,12 +18,13 @@ use std::{borrow::Cow, ops::RangeInclusive};
 use super::store::{fingerprint::Fingerprint, request_ids::RememberedGrant};
 use crate::{
     Limiter,
+    call::{CallLabels, candidates},
     catalog::ResourcePosition,
-    health::{Gate, calls},
-    limits::{BudgetContext, CallLabels, Demands, Headroom, evaluate, operations, request},
+    health::Gate,
+    limits::{BudgetContext, Demands, Headroom, operations, request},
     model::{
         Acquire, ClusterTime, CommandError, CommandOutcome, CommandResult, Denial, DenialReason, Grant,
-        Label, LogVersion, Nanos, Resource, Scope, SharedResult, Stamp,
+        Label, LogVersion, Nanos, Scope, SharedResult, Stamp,
     },
     resource::ResourceState,
     results::call_under_way,
@@ -67,7 +75,7 @@ impl Limiter {
             Decision::Share(result) => Ok(CommandOutcome::Shared(result)),
             Decision::Replay(grant) => {
                 if let Some(id) = &acquire.request_id {
-                    self.request_ids.note_replay(id);
+                    self.permits.request_ids.note_replay(id);
                 }
                 Ok(CommandOutcome::Granted(grant))
             }
@@ -167,18 +175,18 @@ impl Limiter {
     /// The grant that the request's id stands for. An id is free again once its permit has ended, because the
     /// request is then for another call.
     pub(crate) fn earlier_grant(&self, acquire: &Acquire, now: ClusterTime) -> Option<&RememberedGrant> {
-        let granted = self.request_ids.get(acquire.request_id.as_ref()?, now)?;
+        let granted = self.permits.request_ids.get(acquire.request_id.as_ref()?, now)?;
         if self.log_version < LogVersion::ENDED_PERMITS_FREE_THEIR_IDS {
             return Some(granted);
         }
-        let is_open = !granted.ended && self.permits.live(granted.permit, now).is_some();
+        let is_open = !granted.ended && self.permits.table.live(granted.permit, now).is_some();
         is_open.then_some(granted)
     }
 
     /// Rebuilds a grant for a retry of its request, with the times that are left now.
     fn replay(&self, acquire: &Acquire, granted: &RememberedGrant, now: Stamp) -> Grant {
         let held_for = now.cluster.since(granted.granted_at);
-        let permit = self.permits.get(granted.permit).filter(|permit| permit.leased);
+        let permit = self.permits.table.get(granted.permit).filter(|permit| permit.leased);
         let lease_left = permit.map_or(Nanos::ZERO, |permit| permit.ends_at.since(now.cluster));
         let has_lease_expired = permit.is_some() && lease_left.is_zero();
         let ended = granted.ended || has_lease_expired;
@@ -201,7 +209,7 @@ impl Limiter {
             usage: Default::default(),
             replayed: true,
             alternative: granted.alternative,
-            vendor: state.map(|state| state.effective.feedback.vendor.clone()).unwrap_or_default(),
+            vendor: state.map(|state| state.definition().feedback.vendor.clone()).unwrap_or_default(),
         }
     }
 }
@@ -217,12 +225,11 @@ pub(crate) fn choose_key(
     now: Stamp,
     plan: &mut DebitPlan,
 ) -> Result<(), Denial> {
-    let resource = &*state.effective;
+    let resource = state.definition();
     let budget_context = BudgetContext::of(resource, &acquire.consumer);
     let cost = operations::cost(resource, acquire);
     let mut demands = Demands::new();
-    let refused_keys =
-        acquire.call_id.map_or(&[][..], |call| state.conditions.failed_calls.refused_keys(call));
+    let refused_keys = state.health.refused_keys(acquire.call_id);
     let mut best: Option<KeyRank> = None;
     let mut soonest_denial: Option<Denial> = None;
     for key in candidates(resource, acquire) {
@@ -230,14 +237,15 @@ pub(crate) fn choose_key(
         request::collect_demands(resource, &caller, cost, &acquire.amounts, &mut demands);
         let has_per_key_limit =
             demands.iter().any(|demand| resource.limits[demand.limit].scope == Scope::Key);
-        // Check whether anything other than a limit, such as a pause, blocks this key.
-        let gate = calls::for_request(state, acquire, key, now.cluster);
+        // Check whether anything other than a limit blocks this key.
+        let gate = state.gate(acquire, key, now.cluster);
         let refusal = refused_keys.iter().position(|refused| refused == key);
         // If no limit counts per key, all keys that are usable now are equivalent, so stop at the first.
         let can_stop = !has_per_key_limit && gate == Gate::Open && refusal.is_none();
-        match evaluate(state, &mut demands, budget_context.as_ref(), gate, now) {
+        match state.limits.evaluate(&mut demands, budget_context.as_ref(), gate, now) {
             Ok(()) => {
-                let rank = KeyRank { refusal, headroom: Headroom::of(state, &demands, log_version, now) };
+                let rank =
+                    KeyRank { refusal, headroom: Headroom::of(&state.limits, &demands, log_version, now) };
                 if best.is_none_or(|best| rank.is_better_than(best)) {
                     best = Some(rank);
                     plan.key.clone_from(key);
@@ -298,14 +306,4 @@ fn sort_key(denial: &Denial) -> (bool, Option<Nanos>, u8) {
         DenialReason::CallUnderWay => 9,
     };
     (denial.retry_after.is_none(), denial.retry_after, reason_rank)
-}
-
-/// The keys that the request may use: the key that it names, or else all keys of the resource.
-pub(crate) fn candidates<'a>(resource: &'a Resource, acquire: &'a Acquire) -> &'a [Label] {
-    if acquire.key.is_empty() && !resource.keys.is_empty() {
-        &resource.keys
-    } else {
-        // A resource without keys has the empty key as its only candidate.
-        std::slice::from_ref(&acquire.key)
-    }
 }

@@ -75,7 +75,7 @@ impl NewPermit {
     }
 
     /// The record to store for the permit, which was granted with the API key `key`.
-    pub(crate) fn into_record(
+    pub(super) fn into_record(
         self,
         resource: &Resource,
         acquire: &Acquire,
@@ -118,7 +118,7 @@ impl NewPermit {
 }
 
 /// A permit needs a lease if it holds a slot, or if identical requests may wait for its result.
-pub(crate) fn needs_lease(resource: &Resource, acquire: &Acquire, demands: &[Demand]) -> bool {
+pub(super) fn needs_lease(resource: &Resource, acquire: &Acquire, demands: &[Demand]) -> bool {
     acquire.coalesce_key.is_some() || demands.iter().any(|demand| demand.is_enforced_slot(resource))
 }
 

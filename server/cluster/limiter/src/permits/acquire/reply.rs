@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::{DebitPlan, new_permit::NewPermit};
 use crate::{
-    limits::{Demand, evaluate},
+    limits::Demand,
     model::{Grant, LimitKind, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
     permits::store::record::PermitSlot,
     resource::ResourceState,
@@ -22,14 +22,14 @@ pub(crate) fn build(
     Grant {
         permit: permit.id,
         key: std::mem::take(&mut plan.key),
-        use_within: use_within(&state.effective, &plan.demands, log_version)
+        use_within: use_within(state.definition(), &plan.demands, log_version)
             .map(|tolerance| tolerance + permit.widened_by.unwrap_or_default()),
         lease: if permit.leased { permit.lease } else { None },
         slots: granted_slots(state, &plan.demands, &permit.slots, permit.id),
         usage: usage_after_debit(state, &plan.demands, now),
         replayed: false,
         alternative: plan.alternative,
-        vendor: state.effective.feedback.vendor.clone(),
+        vendor: state.definition().feedback.vendor.clone(),
     }
 }
 
@@ -65,10 +65,10 @@ fn granted_slots(
     permit: PermitId,
 ) -> SmallVec<Slot, 1> {
     let mut slots = SmallVec::new();
-    for demand in demands.iter().filter(|demand| demand.is_enforced_slot(&state.effective)) {
-        let id = state.limits[demand.limit].id;
+    for demand in demands.iter().filter(|demand| demand.is_enforced_slot(state.definition())) {
+        let id = state.limits.states()[demand.limit].id;
         let Some(slot) = permit_slots.iter().find(|slot| slot.limit == id) else { continue };
-        let limit = state.effective.limits[demand.limit].name.clone();
+        let limit = state.definition().limits[demand.limit].name.clone();
         // The generation must grow with each new holder of the slot, as permit ids do.
         slots.push(Slot { limit, index: slot.index, generation: permit.0 });
     }
@@ -79,11 +79,11 @@ fn granted_slots(
 fn usage_after_debit(state: &ResourceState, demands: &[Demand], now: Stamp) -> SmallVec<LimitUsage, 4> {
     let mut usage = SmallVec::with_capacity(demands.len());
     for demand in demands {
-        let limit = &state.effective.limits[demand.limit];
+        let limit = &state.definition().limits[demand.limit];
         usage.push(LimitUsage {
             limit: limit.name.clone(),
-            amount: state.amount(demand.limit, &demand.scope_value, now.cluster),
-            available: evaluate::available(state, demand, now),
+            amount: state.limits.amount(demand.limit, &demand.scope_value, now.cluster),
+            available: state.limits.available(demand, now),
             shadow: limit.shadow,
             would_deny: !demand.fits && limit.is_on_trial(),
         });

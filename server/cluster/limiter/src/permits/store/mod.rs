@@ -23,11 +23,11 @@ use crate::{
 
 /// The maximum number of permits without slots that are kept so that a release can correct their cost, across
 /// all resources. The oldest is evicted first. Documented in the public API.
-pub(crate) const MAX_SETTLEABLE_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
+pub(super) const MAX_SETTLEABLE_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
 /// The maximum number of leased permits across all resources, including expired permits whose slots have not
 /// been reclaimed yet. Documented in the public API.
-pub(crate) const MAX_LEASED_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
+pub(super) const MAX_LEASED_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
 /// How much a permit counts against the quota of its team.
 const WEIGHT_PER_PERMIT: u64 = 1;
@@ -37,7 +37,7 @@ const WEIGHT_PER_PERMIT: u64 = 1;
 /// A permit ends as soon as its lease expires. Its record stays while its slots are kept for the limit's
 /// `grace` and `quarantine` times, so that operators can see who holds them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Permits {
+pub(crate) struct PermitTable {
     /// Permits with a lease. Records are large, so they are stored behind a pointer that the map can move
     /// cheaply.
     #[n(0)]
@@ -58,10 +58,14 @@ pub(crate) struct Permits {
     settleable_by_team: TeamIndex<PermitId>,
 }
 
-impl Permits {
+impl PermitTable {
     /// Returns a copy for lookups only, without the indexes.
-    pub(crate) fn copy_records(&self) -> Permits {
-        Permits { leased: self.leased.clone(), settleable: self.settleable.clone(), ..Permits::default() }
+    pub(crate) fn copy_records(&self) -> PermitTable {
+        PermitTable {
+            leased: self.leased.clone(),
+            settleable: self.settleable.clone(),
+            ..PermitTable::default()
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -316,17 +320,17 @@ mod tests {
 
     #[test]
     fn an_old_encoding_with_all_permits_in_one_map_is_decoded() {
-        let mut permits = Permits::default();
+        let mut permits = PermitTable::default();
         let by_id: BTreeMap<_, _> = (1..=6).map(|id| (PermitId(id), permit(id % 2 == 0))).collect();
         for (id, permit) in &by_id {
             permits.insert(*id, permit.clone());
         }
         let old_encoding =
             minicbor::to_vec((by_id, &permits.by_lease_end, &permits.by_removal_time)).unwrap();
-        let mut decoded: Permits = minicbor::decode(&old_encoding).unwrap();
+        let mut decoded: PermitTable = minicbor::decode(&old_encoding).unwrap();
         decoded.rebuild_indexes();
         assert_eq!(decoded, permits);
         assert_eq!((decoded.leased.len(), decoded.settleable.len()), (3, 3));
-        assert_eq!(minicbor::decode::<Permits>(&minicbor::to_vec(&permits).unwrap()).unwrap(), permits);
+        assert_eq!(minicbor::decode::<PermitTable>(&minicbor::to_vec(&permits).unwrap()).unwrap(), permits);
     }
 }

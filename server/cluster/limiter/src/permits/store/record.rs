@@ -146,14 +146,14 @@ impl PermitSlot {
 impl Permit {
     /// When the limiter has freed everything that the permit holds, unless the permit is released or renewed
     /// first.
-    pub(crate) fn reclaimed_at(&self) -> ClusterTime {
+    pub(in crate::permits) fn reclaimed_at(&self) -> ClusterTime {
         let hold_ends = self.slots.iter().filter_map(|slot| slot.hold_ends_at);
         hold_ends.fold(self.given_up_at(), ClusterTime::max)
     }
 
     /// When a request that waits for the result of this permit's call may make the call itself, unless the
     /// permit is released or renewed first.
-    pub(crate) fn given_up_at(&self) -> ClusterTime {
+    pub(in crate::permits) fn given_up_at(&self) -> ClusterTime {
         let grace_without_slots = if self.coalesce_key.is_some() { COALESCED_GRACE } else { Nanos::ZERO };
         let slots_kept_for = self.slots.iter().map(|slot| slot.kept_for).max();
         self.ends_at + slots_kept_for.unwrap_or(grace_without_slots)

@@ -14,7 +14,7 @@ use crate::{
 
 /// The minimum time for which the id of a granted request is kept, unless [`MAX_REQUEST_IDS`] newer ids evict
 /// it. Documented in the public API.
-pub(crate) const RETENTION: Nanos = Nanos::from_secs(10 * 60);
+const RETENTION: Nanos = Nanos::from_secs(10 * 60);
 
 /// The maximum number of stored request ids. It bounds their memory to about 270 MB at any request rate.
 /// Documented in the public API.

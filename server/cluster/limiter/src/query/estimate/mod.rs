@@ -109,7 +109,7 @@ impl Limiter {
             CallGroup::new(call, queued.requests, first_step.call_duration)
         };
         let mut separate = ahead.to_vec();
-        if let Some(crowd) = take_crowd(&mut separate, &simulation.original.effective, &work.consumer) {
+        if let Some(crowd) = take_crowd(&mut separate, simulation.original.definition(), &work.consumer) {
             simulation.run_crowd(&mut Vec::from_iter(crowd.iter().map(as_group)));
         }
         simulation.run(&mut Vec::from_iter(separate.into_iter().map(as_group)));
@@ -129,9 +129,9 @@ impl Limiter {
         let problem = self.why_never_granted(work, step, now)?;
         let mut call = single_request(step, &work.consumer, Label::default());
         // Make the cost explicit, because several calls are simulated as one request with their total cost.
-        call.cost = operations::cost(&state.effective, &call);
-        let too_small_limit = scaling::first_too_small_limit(&state.effective, &call).cloned();
-        scaling::remove_unsimulated_amounts(&state.effective, &mut call);
+        call.cost = operations::cost(state.definition(), &call);
+        let too_small_limit = scaling::first_too_small_limit(state.definition(), &call).cloned();
+        scaling::remove_unsimulated_amounts(state.definition(), &mut call);
         let impossible = problem.map(|problem| Impossible { limit: too_small_limit, problem });
         Ok(CallGroup { impossible, ..CallGroup::new(call, step.calls, step.call_duration) })
     }

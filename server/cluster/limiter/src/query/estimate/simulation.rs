@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Limiter,
-    collections::Shared,
+    catalog::Resources,
     model::{
         Acquire, Command, CommandError, CommandOutcome, Label, Limit, Nanos, Resource, ResourceName, Scope,
         Stamp, Work,
@@ -65,8 +65,8 @@ impl<'a> Simulation<'a> {
         let mut scaled_limiter = Limiter::new(limiter.log_version());
         let mut state = original.clone();
         // Assume that quota which was used outside Tollgate stays used until it expires.
-        state.freeze_use_by_others();
-        scaled_limiter.resources.insert(Shared::new(state));
+        state.limits.freeze_use_by_others();
+        scaled_limiter.resources = Resources::of(state);
         let consumer = &work.consumer;
         let subjects = work.subjects.max(1);
         Some(Simulation {
@@ -144,7 +144,7 @@ impl<'a> Simulation<'a> {
 
     fn install_scaled_limits(&mut self, groups: &mut [CallGroup]) {
         let now = self.now;
-        let mut definition = Resource::clone(&self.original.effective);
+        let mut definition = Resource::clone(self.original.definition());
         let is_bypassed = |limit: &mut Limit| self.is_crowd && limit.scope == Scope::Consumer;
         let bypassed: Vec<_> = definition.limits.extract_if(.., is_bypassed).collect();
         let mut scaled = scaled_definition(&definition, self.subjects, groups);
@@ -156,7 +156,9 @@ impl<'a> Simulation<'a> {
         if let Some(state) = self.scaled_limiter.resources.get_mut(self.name) {
             // Install the scaled limits. The copy needs no generation (revision number).
             let generation = 0;
-            state.redefine(scaled, generation, &Permits::default(), log_version, now);
+            state.redefine(&Permits::default(), now, |limits| {
+                limits.redefine(scaled, generation, log_version, now)
+            });
         }
     }
 
@@ -178,7 +180,7 @@ impl<'a> Simulation<'a> {
     /// Finds the slots that the calls need: one pool of slots for each concurrency limit that applies.
     fn assign_pools(&mut self, group: &mut CallGroup) {
         group.pools.clear();
-        for (position, limit) in self.original.effective.limits.iter().enumerate() {
+        for (position, limit) in self.original.definition().limits.iter().enumerate() {
             let Acquire { operation, key, consumer, .. } = &group.call;
             if limit.shadow || !limit.counts(operation) {
                 continue;
@@ -300,12 +302,12 @@ impl<'a> Simulation<'a> {
     /// windows and the dispatch tolerance by a factor, so the duration is multiplied by the same factor as
     /// the tolerance.
     fn scaled_duration(&self, call_duration: Nanos) -> Nanos {
-        let tolerance = self.original.effective.dispatch_tolerance.0;
+        let tolerance = self.original.definition().dispatch_tolerance.0;
         let scaled_tolerance = self
             .scaled_limiter
             .resources
             .get(self.name)
-            .map_or(0, |state| state.effective.dispatch_tolerance.0);
+            .map_or(0, |state| state.definition().dispatch_tolerance.0);
         Nanos(call_duration.0.saturating_mul(scaled_tolerance.checked_div(tolerance).unwrap_or(1)))
     }
 

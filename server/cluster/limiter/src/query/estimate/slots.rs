@@ -42,12 +42,12 @@ impl SlotPool {
         subjects: u64,
         now: ClusterTime,
     ) -> Option<SlotPool> {
-        let limit = &state.effective.limits[position];
+        let limit = &state.definition().limits[position];
         let concurrency = limit.kind.concurrency()?;
         // Each subject has its own slots, so the pool holds one copy of them per subject.
         let copies = if limit.scope == Scope::Subject { subjects } else { 1 };
         let scope_values = match limit.scope {
-            Scope::Key if scope_value.is_empty() => state.effective.keys.clone(),
+            Scope::Key if scope_value.is_empty() => state.definition().keys.clone(),
             _ => vec![scope_value.clone()],
         };
         let mut pool = SlotPool {
@@ -123,7 +123,7 @@ fn key_usable_at(state: &ResourceState, key: &Label, now: ClusterTime) -> Option
     if key.is_empty() {
         return Some(now);
     }
-    match state.availability.gate(key, now) {
+    match state.health.availability(key, now) {
         Gate::Open => Some(now),
         Gate::Shut { opens_in, .. } => opens_in.map(|opens_in| now + opens_in),
     }
@@ -160,8 +160,8 @@ impl SlotHolders {
         consumer: &Label,
         now: ClusterTime,
     ) -> SlotHolders {
-        let definition = &state.effective;
-        let limit_state = &state.limits[position];
+        let definition = state.definition();
+        let limit_state = &state.limits.states()[position];
         let mut holders = SlotHolders {
             all_ends: slot_ends(&limit_state.counters, scope_value, now),
             own_ceiling: None,

@@ -150,7 +150,7 @@ impl Simulation<'_> {
 
     fn is_sliding_window(&self, wait: &Wait) -> bool {
         let name = wait.bottleneck.as_ref().and_then(Bottleneck::limit);
-        let mut limits = self.original.effective.limits.iter();
+        let mut limits = self.original.definition().limits.iter();
         limits.any(|limit| Some(&limit.name) == name && matches!(limit.kind, LimitKind::SlidingWindow(_)))
     }
 

@@ -6,7 +6,7 @@
 use crate::model::{Label, Resource, glob::matches};
 
 /// The operation that selects a limit or a cost, and differs from `operation` only in letter case.
-pub(crate) fn meant_operation(resource: &Resource, operation: &str) -> Option<Label> {
+pub(super) fn meant_operation(resource: &Resource, operation: &str) -> Option<Label> {
     for pattern in resource.selecting_patterns() {
         let Some(meant) = correct(pattern.as_str(), operation) else { continue };
         // An operation that the definition names as it is must keep its limits, costs and exclusions.

@@ -40,7 +40,7 @@ impl Limiter {
             return Spelling::Accepted;
         }
         match self.state_or_template(resource) {
-            Some(state) => Spelling::of(&state.effective, operation),
+            Some(state) => Spelling::of(state.definition(), operation),
             None => Spelling::Accepted,
         }
     }

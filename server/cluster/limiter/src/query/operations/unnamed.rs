@@ -19,7 +19,7 @@ impl Limiter {
         by_vendor: &'d BTreeMap<String, DefaultLabels>,
         call: &Acquire,
     ) -> Option<&'d DefaultLabels> {
-        let resource = self.state_or_template(&call.resource)?.written_definition();
+        let resource = self.state_or_template(&call.resource)?.limits.written_definition();
         let default = by_vendor.get(resource.feedback.vendor.as_str())?;
         if !is_unnamed(resource, &call.operation) || !resource.selects(default.operation.as_str()) {
             return None;

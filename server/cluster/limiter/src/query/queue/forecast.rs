@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{
     Limiter,
-    limits::{BudgetContext, CallLabels, Claim, Demand, available, budget_of, operations, time_until_room},
+    call::{CallLabels, candidates},
+    limits::{BudgetContext, Claim, Demand, budget_of, operations},
     model::{
         Acquire, Budget, CallScope, CircuitState, Denial, DenialReason, Label, Limit, LimitKind, LimitName,
         Nanos, PaceStatus, Scope, Stamp,
     },
-    permits::candidates,
     resource::ResourceState,
 };
 
@@ -84,10 +84,10 @@ impl Limiter {
         let state = self.resources.get(&choice.resource)?;
         Some(Forecast {
             state,
-            cost: operations::cost(&state.effective, &choice),
+            cost: operations::cost(state.definition(), &choice),
             acquire: choice,
             blocking_limit: state
-                .effective
+                .definition()
                 .limits
                 .iter()
                 .find(|limit| Some(&limit.name) == blockage.line.limit()),
@@ -118,7 +118,7 @@ impl Forecast<'_> {
     pub fn load_of(&self, acquire: &Acquire) -> Load {
         let amount = match self.blocking_limit.and_then(|limit| limit.dimension.as_ref()) {
             Some(dimension) => acquire.amounts.get(dimension).copied().unwrap_or(0),
-            None => operations::cost(&self.state.effective, acquire),
+            None => operations::cost(self.state.definition(), acquire),
         };
         Load { calls: 1, amount }
     }
@@ -153,17 +153,17 @@ impl Forecast<'_> {
 
     /// Whether any budget has a reserve that the request cannot use.
     pub fn meets_reserves(&self) -> bool {
-        self.state.effective.budgets.iter().any(|budget| self.is_other_with_reserve(budget))
+        self.state.definition().budgets.iter().any(|budget| self.is_other_with_reserve(budget))
     }
 
     /// Whether the consumer's budget has a reserve that the request cannot use.
     pub fn has_other_reserve(&self, consumer: &Label) -> bool {
-        budget_of(&self.state.effective, consumer).is_some_and(|budget| self.is_other_with_reserve(budget))
+        budget_of(self.state.definition(), consumer).is_some_and(|budget| self.is_other_with_reserve(budget))
     }
 
     fn is_other_with_reserve(&self, budget: &Budget) -> bool {
         budget.shares.iter().any(|share| share.reserve_percent > 0)
-            && budget_of(&self.state.effective, &self.acquire.consumer)
+            && budget_of(self.state.definition(), &self.acquire.consumer)
                 .is_none_or(|own| own.name != budget.name)
     }
 
@@ -174,9 +174,9 @@ impl Forecast<'_> {
         }
         let at = self.now.after(room_in);
         let mut slowest = Nanos::ZERO;
-        for (index, limit) in self.state.effective.limits.iter().enumerate() {
+        for (index, limit) in self.state.definition().limits.iter().enumerate() {
             let applies = !limit.shadow
-                && self.state.effective.applies(limit, &self.acquire.operation, &self.acquire.amounts);
+                && self.state.definition().applies(limit, &self.acquire.operation, &self.acquire.amounts);
             if applies && (self.is_blocked_by(&limit.name) || counts_all_calls(limit)) {
                 slowest = slowest.max(self.time_at_limit(index, ahead, pacing, reserves, at));
             }
@@ -198,14 +198,14 @@ impl Forecast<'_> {
         reserves: Reserves,
         at: Stamp,
     ) -> Nanos {
-        let limit = &self.state.effective.limits[index];
+        let limit = &self.state.definition().limits[index];
         let own = limit.weight(self.cost, &self.acquire.amounts);
         let line_unit = self.blocking_limit.and_then(|limit| limit.dimension.as_ref());
         let has_line_unit = limit.kind.concurrency().is_none() && limit.dimension.as_ref() == line_unit;
         let units = if has_line_unit { ahead.amount } else { ahead.calls.saturating_mul(own) };
 
         // The keys of a pool share the load.
-        let keys = candidates(&self.state.effective, &self.acquire);
+        let keys = candidates(self.state.definition(), &self.acquire);
         let keys = if limit.scope == Scope::Key { keys } else { &keys[..1] };
         let units = units / keys.len() as u64;
         let at_counters = keys.iter().filter_map(|key| {
@@ -232,12 +232,12 @@ impl Forecast<'_> {
         reserves: Reserves,
         at: Stamp,
     ) -> Nanos {
-        let kind = &self.state.effective.limits[own.limit].kind;
-        let room_for = |amount| time_until_room(self.state, &Demand { amount, ..own.clone() }, at);
-        let available = available(self.state, own, at).max(0).cast_unsigned();
+        let kind = &self.state.definition().limits[own.limit].kind;
+        let room_for = |amount| self.state.limits.time_until_room(&Demand { amount, ..own.clone() }, at);
+        let available = self.state.limits.available(own, at).max(0).cast_unsigned();
         if reserves == Reserves::Counted
-            && let Some(budgets) = BudgetContext::of(&self.state.effective, &self.acquire.consumer)
-            && let Some(reserved) = Claim::new(&budgets, self.state, own).reserved_by_others(at)
+            && let Some(budgets) = BudgetContext::of(self.state.definition(), &self.acquire.consumer)
+            && let Some(reserved) = Claim::new(&budgets, &self.state.limits, own).reserved_by_others(at)
         {
             // A bucket's unused reserve stays full, so it takes nothing of the refill.
             let unreserved = match kind {
@@ -246,7 +246,7 @@ impl Forecast<'_> {
             };
             let room_for = |amount| {
                 let demand = Demand { amount, ..own.clone() };
-                room_for(amount).max(Claim::new(&budgets, self.state, &demand).wait_for_reserves(at))
+                room_for(amount).max(Claim::new(&budgets, &self.state.limits, &demand).wait_for_reserves(at))
             };
             let available = available.saturating_sub(reserved.unused);
             let room = Room { kind: &unreserved, available, wait_for: &room_for };
@@ -305,7 +305,7 @@ impl Forecast<'_> {
     /// The part of `limit` that the consumer's budget may use, if the request waits for that part.
     fn ceiling_of(&self, limit: &Limit) -> Option<LimitKind> {
         let WaitLine::Limit { budget: Some(_), .. } = self.blockage.line else { return None };
-        let budget = budget_of(&self.state.effective, &self.acquire.consumer)?;
+        let budget = budget_of(self.state.definition(), &self.acquire.consumer)?;
         let share = budget
             .shares
             .iter()

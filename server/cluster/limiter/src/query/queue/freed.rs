@@ -6,7 +6,8 @@
 use super::line::{WaitLine, with_any_key};
 use crate::{
     Limiter,
-    limits::{CallLabels, LimitId, vendor::probes, was_answered},
+    call::CallLabels,
+    limits::{LimitId, LimitState, was_answered},
     model::{
         CallOutcome, CallScope, Command, Label, PermitId, Release, Report, ResourceName, Scope, VendorAnswer,
     },
@@ -86,7 +87,7 @@ impl Limiter {
         }
         // Add the counters that include use by programs outside Tollgate, because the vendor's response may
         // lower that use.
-        lines.extend(probes::lines(state, &caller));
+        lines.extend(lines_with_use_by_others(state, &caller));
         lines.extend(throttled_lines(state, &caller, may_change.pace));
         if !lines.is_empty() {
             lines.extend(any_key_lines(state));
@@ -115,7 +116,7 @@ impl Limiter {
         };
 
         let mut lines = throttled_lines(state, &caller, changes_pace(report.outcome, Some(&report.answer)));
-        lines.extend(probes::lines(state, &caller));
+        lines.extend(lines_with_use_by_others(state, &caller));
         if !lines.is_empty() {
             lines.extend(any_key_lines(state));
         }
@@ -133,33 +134,25 @@ impl Limiter {
 
 /// The wait line of one counter. `None` if an edit has removed its limit.
 fn limit_line(state: &ResourceState, id: LimitId, scope_value: &Label) -> Option<WaitLine> {
-    let limit = &state.effective.limits[state.position(id)?];
+    let limit = &state.definition().limits[state.limits.position(id)?];
     Some(WaitLine::Limit { limit: limit.name.clone(), scope_value: scope_value.clone(), budget: None })
 }
 
 /// The lines of the requests that wait for a circuit breaker's test call to finish. If `changes_pace` is set,
 /// also the lines of the requests that are slowed down after a vendor's refusal.
 fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: bool) -> Vec<WaitLine> {
-    let key = caller.key;
-    let mut scopes = Vec::new();
-    if state.conditions.awaits_probes(key) || (changes_pace && state.conditions.is_paced(key)) {
-        scopes.push(CallScope::of_key(key.clone()));
-    }
-    // Add the groups of calls, such as one operation, that this call belongs to.
-    if changes_pace && !state.restrictions.is_empty() {
-        scopes.extend(caller.scope_with_endpoint().groups(state.restrictions.shapes()));
-    }
-    scopes.into_iter().flat_map(with_any_key).map(|calls| WaitLine::Throttled { calls }).collect()
+    let groups = state.health.groups_freed_by(caller, changes_pace);
+    groups.into_iter().flat_map(with_any_key).map(|calls| WaitLine::Throttled { calls }).collect()
 }
 
 /// The lines of the requests that accept any of the resource's keys. In a line, an empty label stands for any
 /// key.
 fn any_key_lines(state: &ResourceState) -> Vec<WaitLine> {
-    if state.effective.keys.is_empty() {
+    if state.definition().keys.is_empty() {
         return Vec::new();
     }
     let mut lines = Vec::new();
-    for limit in &state.effective.limits {
+    for limit in &state.definition().limits {
         if limit.scope == Scope::Key {
             lines.push(WaitLine::Limit {
                 limit: limit.name.clone(),
@@ -178,4 +171,18 @@ fn any_key_lines(state: &ResourceState) -> Vec<WaitLine> {
 fn changes_pace(outcome: CallOutcome, answer: Option<&VendorAnswer>) -> bool {
     matches!(outcome, CallOutcome::Throttled | CallOutcome::NotSent)
         || answer.is_some_and(|answer| answer.wait.is_some())
+}
+
+/// Returns the wait line of each of the caller's counters that includes use by others. Feedback about the
+/// call may refund that use, so the queue must check these lines again.
+fn lines_with_use_by_others(state: &ResourceState, caller: &CallLabels) -> Vec<WaitLine> {
+    let mut lines = Vec::new();
+    for (limit, LimitState { by_others, .. }) in state.definition().limits.iter().zip(state.limits.states()) {
+        if let Some(scope_value) = caller.scope_value(limit.scope)
+            && by_others.contains(&scope_value)
+        {
+            lines.push(WaitLine::Limit { limit: limit.name.clone(), scope_value, budget: None });
+        }
+    }
+    lines
 }

@@ -59,7 +59,7 @@ impl WaitLine {
 
 /// Yields `calls` with its key cleared, which stands for any key. If `calls` names a key, also yields `calls`
 /// unchanged.
-pub(crate) fn with_any_key(calls: CallScope) -> impl Iterator<Item = CallScope> {
+pub(super) fn with_any_key(calls: CallScope) -> impl Iterator<Item = CallScope> {
     let with_named_key = (!calls.key.is_empty()).then(|| calls.clone());
     std::iter::once(CallScope { key: Label::default(), ..calls }).chain(with_named_key)
 }

@@ -17,12 +17,12 @@ mod unprobed;
 
 use crate::{
     Limiter,
-    limits::{CallLabels, budget_of, operations},
+    call::CallLabels,
+    limits::{budget_of, operations},
     model::{
-        Acquire, Budget, CallId, CallScope, CallShapes, CircuitState, CoalesceKey, CommandResult,
-        DenialReason, Label, Queueing, Resource, ResourceName, Scope, Stamp,
+        Acquire, Budget, CallId, CallScope, CallShapes, CoalesceKey, CommandResult, DenialReason, Label,
+        Nanos, Queueing, Resource, ResourceName, Scope, Stamp,
     },
-    permits::candidates,
 };
 
 /// Identifies everything that can block a request, so that the queue can group requests that are blocked by
@@ -79,16 +79,15 @@ impl Limiter {
     pub fn blocking_key(&self, acquire: &Acquire, alternative: u32) -> BlockingKey {
         let Some(acquire) = acquire.choice(alternative) else { return BlockingKey::default() };
         let Some(state) = self.resources.get(&acquire.resource) else { return BlockingKey::default() };
-        let counters = enforced_counters(&state.effective, &acquire);
+        let counters = enforced_counters(state.definition(), &acquire);
         let coalesce_key = self.team_coalesce_key(&acquire);
-        let grouping_fields = state.restrictions.shapes();
-        let call = CallLabels::from_request(&acquire, &acquire.key).scope_with_endpoint();
+        let caller = CallLabels::from_request(&acquire, &acquire.key);
         BlockingKey {
             key: acquire.key.clone(),
             counters,
             coalesce_key,
             call_id: acquire.call_id,
-            call_groups: call.groups(grouping_fields).into_boxed_slice(),
+            call_groups: state.health.groups_of(&caller).into_boxed_slice(),
         }
     }
 
@@ -101,27 +100,15 @@ impl Limiter {
     /// The reason that names the request's circuit, if that circuit is not closed.
     pub fn open_circuit(&self, stamp: Stamp, acquire: &Acquire) -> Option<DenialReason> {
         let state = self.resources.get(&acquire.resource)?;
-        let keys = candidates(&state.effective, acquire);
-        let conditions = state.vendor_conditions(self.now.max(stamp).cluster);
-        let circuit_of = |key: &Label| {
-            let mut applying =
-                conditions.iter().filter(|condition| condition.key.is_empty() || condition.key == *key);
-            applying.find_map(|condition| {
-                let circuit =
-                    condition.circuit.clone().filter(|circuit| circuit.state != CircuitState::Closed)?;
-                Some(DenialReason::CircuitOpen { key: condition.key.clone(), circuit: Box::new(circuit) })
-            })
-        };
-        // One healthy key would serve the request.
-        keys.iter().map(circuit_of).collect::<Option<Vec<_>>>()?.pop()
+        state.health.open_circuit(state.definition(), acquire, self.now.max(stamp).cluster)
     }
 
     /// The resource's queueing settings, and the state on which each request's [`BlockingKey`] depends.
     pub fn queueing(&self, name: &ResourceName) -> Option<(Queueing, Grouping)> {
         let state = self.resources.get(name)?;
         let grouping =
-            Grouping { generation: state.generation, grouping_fields: state.restrictions.shapes() };
-        Some((state.effective.queueing, grouping))
+            Grouping { generation: state.limits.generation(), grouping_fields: state.health.grouping() };
+        Some((state.definition().queueing, grouping))
     }
 
     /// The consumer's weight in the waiting queue, from 1 to 1,000. A consumer with a greater weight gets a
@@ -135,8 +122,12 @@ impl Limiter {
         self.definition(name).and_then(|resource| budget_of(resource, consumer))
     }
 
-    pub(crate) fn definition(&self, name: &ResourceName) -> Option<&Resource> {
-        self.resources.get(name).map(|state| &*state.effective)
+    /// Caps the total wait of a retry whose endpoint is *broken*: it keeps failing while the vendor's other
+    /// endpoints work. A longer wait would keep the worker from making calls that can succeed. Returns `None`
+    /// if no cap applies.
+    pub fn wait_max(&self, stamp: Stamp, acquire: &Acquire) -> Option<Nanos> {
+        let state = self.resources.get(&acquire.resource)?;
+        state.health.wait_max(state.definition(), acquire, self.now.max(stamp).cluster)
     }
 }
 

@@ -7,8 +7,9 @@
 use super::line::WaitLine;
 use crate::{
     Limiter,
-    health::{Gate, calls, restrictions::restrict},
-    limits::{CallLabels, budget_of},
+    call::CallLabels,
+    health::Gate,
+    limits::budget_of,
     model::{
         Acquire, BudgetCause, BudgetName, CallScope, Denial, DenialReason, ExhaustedLimit, Label, LimitName,
         Nanos, Resource, Scope, Stamp,
@@ -62,7 +63,7 @@ impl Limiter {
         if let Some(call) = acquire.call_id
             && !matches!(obstacle.line, WaitLine::Limit { .. })
             && let DenialReason::Paused { key, .. } = &denial.reason
-            && restrict::is_paused(state, acquire, key, now.cluster)
+            && state.health.is_probed(&CallLabels::from_request(acquire, key), now.cluster)
         {
             return Obstacle { line: WaitLine::Retry { call }, ..obstacle };
         }
@@ -88,8 +89,8 @@ impl Limiter {
     ) -> Obstacle {
         let Obstacle { mut line, mut frees_in } = obstacle;
         let mut soonest_denial: Option<Denial> = None;
-        for key in &state.effective.keys {
-            if let Gate::Shut { opens_in, .. } = calls::for_request(state, acquire, key, now.cluster) {
+        for key in &state.definition().keys {
+            if let Gate::Shut { opens_in, .. } = state.gate(acquire, key, now.cluster) {
                 frees_in = frees_in.into_iter().chain(opens_in).min();
                 continue;
             }
@@ -211,17 +212,15 @@ fn separate_if_refused_on_a_key(
     obstacle: Obstacle,
 ) -> Obstacle {
     let WaitLine::Limit { limit, .. } = &obstacle.line else { return obstacle };
-    if !counts_by_key(&state.effective, limit) {
+    if !counts_by_key(state.definition(), limit) {
         return obstacle;
     }
     let is_retry = acquire.call_id.is_some();
-    for key in &state.effective.keys {
-        let gate = calls::of_groups(state, &CallLabels::from_request(acquire, key), is_retry, now.cluster);
-        if let Gate::Shut { reason, .. } = gate
-            && let DenialReason::Paused { calls, .. } | DenialReason::Paced { calls, .. } = reason
-            && let Some(calls) = calls
+    for key in &state.definition().keys {
+        if let Some(calls) =
+            state.health.blocking_group(&CallLabels::from_request(acquire, key), is_retry, now.cluster)
         {
-            let line = WaitLine::Throttled { calls: CallScope { key: Label::default(), ..*calls } };
+            let line = WaitLine::Throttled { calls: CallScope { key: Label::default(), ..calls } };
             let frees_in = obstacle.frees_in.map_or(RECHECK_INTERVAL, |wait| wait.min(RECHECK_INTERVAL));
             return Obstacle { line, frees_in: Some(frees_in) };
         }

@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{
     Limiter,
-    limits::{BudgetContext, CallLabels, Claim, Demand, operations},
+    call::CallLabels,
+    limits::{BudgetContext, Claim, Demand, operations},
     model::{Acquire, CallScope, CommandError, Denial, Label, Nanos, Scope, Stamp},
     permits::{DebitPlan, Decision},
     resource::ResourceState,
@@ -74,7 +75,7 @@ impl Limiter {
     ) -> Vec<Passage> {
         let Some(choice) = acquire.choice(alternative) else { return Vec::new() };
         let Some(state) = self.resources.get(&choice.resource) else { return Vec::new() };
-        let cost = operations::cost(&state.effective, &choice);
+        let cost = operations::cost(state.definition(), &choice);
         let caller = CallLabels::from_request(&choice, &plan.key);
         let throttled = throttled_passages(state, &caller, cost, now);
         throttled
@@ -98,16 +99,8 @@ fn throttled_passages(
     amount: u64,
     now: Stamp,
 ) -> impl Iterator<Item = Passage> {
-    let mut scopes = SmallVec::<CallScope, 2>::new();
-    // Circuit breakers that allow only test calls, and reduced rates, of the key or the whole resource.
-    for key in state.conditions.rationed(&state.effective, caller.key, now.cluster) {
-        scopes.extend(with_any_key(CallScope::of_key(key.clone())));
-    }
-    // Rates that the leader's controller has reduced.
-    if !state.restrictions.is_empty() {
-        let call = caller.scope_with_endpoint();
-        scopes.extend(state.restrictions.paced(&call, now.cluster).flat_map(with_any_key));
-    }
+    let groups = state.health.rationed_groups(state.definition(), caller, now.cluster);
+    let mut scopes: SmallVec<CallScope, 2> = groups.into_iter().flat_map(with_any_key).collect();
     scopes.sort();
     scopes.dedup();
     scopes.into_iter().map(move |calls| Passage {
@@ -131,14 +124,14 @@ fn limit_passages(
     yields_to: Option<UrgentTraffic>,
     now: Stamp,
 ) -> Vec<Passage> {
-    let budget_context = BudgetContext::of(&state.effective, consumer);
+    let budget_context = BudgetContext::of(state.definition(), consumer);
     let mut passages = Vec::with_capacity(demands.len());
     for demand in demands {
-        let limit = &state.effective.limits[demand.limit];
+        let limit = &state.definition().limits[demand.limit];
         if limit.shadow {
             continue;
         }
-        let claim = budget_context.as_ref().map(|budgets| Claim::new(budgets, state, demand));
+        let claim = budget_context.as_ref().map(|budgets| Claim::new(budgets, &state.limits, demand));
         let budget = claim.as_ref().and_then(Claim::own_budget);
         let covered_in = claim.as_ref().and_then(|claim| claim.covered_in(now));
         let fits_in_reserve = covered_in == Some(Nanos::ZERO);

@@ -34,10 +34,10 @@ impl Limiter {
     pub fn period_of_used_windows(&self, resource: &ResourceName) -> Option<Nanos> {
         let state = self.resources.get(resource)?;
         let is_used = |index: usize| {
-            let Counters::Rate(counters) = &state.limits[index].counters else { return false };
-            counters.iter().any(|(_, counter)| counter.used(state.counter_params(index), self.now) > 0)
+            let Counters::Rate(counters) = &state.limits.states()[index].counters else { return false };
+            counters.iter().any(|(_, counter)| counter.used(state.limits.counter_params(index), self.now) > 0)
         };
-        let limits = state.effective.limits.iter().enumerate();
+        let limits = state.definition().limits.iter().enumerate();
         limits
             .filter(|(index, limit)| has_turns(limit) && is_used(*index))
             .filter_map(|(_, limit)| limit.kind.period())
@@ -57,19 +57,24 @@ impl Limiter {
 
 /// The time until the demand's counter has its next turn.
 pub(crate) fn turn_in(state: &ResourceState, demand: &Demand, urgent: UrgentTraffic, now: Stamp) -> Nanos {
-    let limit = &state.effective.limits[demand.limit];
+    let limit = &state.definition().limits[demand.limit];
     if has_turns(limit)
-        && let Counters::Rate(counters) = &state.limits[demand.limit].counters
+        && let Counters::Rate(counters) = &state.limits.states()[demand.limit].counters
         && let Some(counter) = counters.get(&demand.scope_value)
     {
-        let widened = state.widest_tolerance(None, now.cluster).unwrap_or_default();
-        let widened_by = widened.saturating_sub(state.effective.dispatch_tolerance);
-        return counter.turn_in(state.counter_params(demand.limit), burst(limit, urgent), widened_by, now);
+        let widened = state.limits.widest_tolerance(None, now.cluster).unwrap_or_default();
+        let widened_by = widened.saturating_sub(state.definition().dispatch_tolerance);
+        return counter.turn_in(
+            state.limits.counter_params(demand.limit),
+            burst(limit, urgent),
+            widened_by,
+            now,
+        );
     }
     Nanos::ZERO
 }
 
-pub(crate) fn has_turns(limit: &Limit) -> bool {
+pub(super) fn has_turns(limit: &Limit) -> bool {
     !limit.shadow && limit.kind.is_window() && limit.kind.period().is_some_and(|period| period <= PERIOD_MAX)
 }
 

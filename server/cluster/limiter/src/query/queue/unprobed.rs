@@ -17,13 +17,13 @@ impl Limiter {
         exhausted: &ExhaustedLimit,
     ) -> Option<Nanos> {
         let state = self.resources.get(resource)?;
-        let limit = state.effective.limits.iter().position(|limit| limit.name == exhausted.limit)?;
-        if !state.limits[limit].by_others.contains(&exhausted.scope_value) {
+        let limit = state.definition().limits.iter().position(|limit| limit.name == exhausted.limit)?;
+        if !state.limits.states()[limit].by_others.contains(&exhausted.scope_value) {
             return None;
         }
-        let budgets = BudgetContext::of(&state.effective, consumer)?;
+        let budgets = BudgetContext::of(state.definition(), consumer)?;
         let scope_value = exhausted.scope_value.clone();
         let demand = Demand { limit, scope_value, amount: exhausted.requested, fits: false };
-        Some(Claim::new(&budgets, state, &demand).wait_for_reserves(self.now.max(stamp)))
+        Some(Claim::new(&budgets, &state.limits, &demand).wait_for_reserves(self.now.max(stamp)))
     }
 }

@@ -35,9 +35,9 @@ impl<'a> UseTable<'a> {
 impl Limiter {
     /// The consumers that currently use the resource, with their use of each limit.
     pub(crate) fn consumers(&self, state: &ResourceState, now: Stamp) -> Vec<ConsumerFigures> {
-        let mut table = UseTable { limit_count: state.limits.len(), by_consumer: BTreeMap::new() };
-        for limit_index in 0..state.limits.len() {
-            match &state.limits[limit_index].counters {
+        let mut table = UseTable { limit_count: state.limits.states().len(), by_consumer: BTreeMap::new() };
+        for limit_index in 0..state.limits.states().len() {
+            match &state.limits.states()[limit_index].counters {
                 Counters::Rate(counters) => add_rate_uses(state, limit_index, counters, now, &mut table),
                 Counters::Slots(counters) => self.add_slot_uses(limit_index, counters, now, &mut table),
             }
@@ -77,12 +77,14 @@ fn add_rate_uses<'a>(
     now: Stamp,
     table: &mut UseTable<'a>,
 ) {
-    let params = state.counter_params(limit_index);
-    for ((scope_value, consumer), counter) in state.limits[limit_index].by_consumer.iter() {
+    let params = state.limits.counter_params(limit_index);
+    for ((scope_value, consumer), counter) in state.limits.states()[limit_index].by_consumer.iter() {
         let counter = aligned_with_limit(Some(counter), counters.get(scope_value), params, now);
         table.add(consumer, limit_index, counter.used(params, now));
     }
-    if state.effective.limits[limit_index].scope == Scope::Consumer && !state.effective.budgets.is_empty() {
+    if state.definition().limits[limit_index].scope == Scope::Consumer
+        && !state.definition().budgets.is_empty()
+    {
         for (consumer, counter) in counters.iter() {
             table.add(consumer, limit_index, counter.used(params, now));
         }
@@ -92,17 +94,17 @@ fn add_rate_uses<'a>(
 /// The largest fraction of any one limit that a consumer uses, in millionths. `used` holds its use of each
 /// limit.
 fn largest_fraction_used(state: &ResourceState, used: &[u64]) -> Option<u128> {
-    let limits = state.effective.limits.iter().zip(used);
+    let limits = state.definition().limits.iter().zip(used);
     limits.map(|(limit, used)| u128::from(*used) * 1_000_000 / u128::from(limit.kind.amount().max(1))).max()
 }
 
 /// Builds one consumer's entry in the report. The fields about waiting requests stay empty, because the
 /// limiter has no queue.
 fn figures_of(state: &ResourceState, consumer: &Label, used: &[u64]) -> ConsumerFigures {
-    let limits = state.effective.limits.iter().zip(used).filter(|(_, used)| **used > 0);
+    let limits = state.definition().limits.iter().zip(used).filter(|(_, used)| **used > 0);
     ConsumerFigures {
         consumer: consumer.clone(),
-        budget: budget_of(&state.effective, consumer).map(|budget| budget.name.clone()),
+        budget: budget_of(state.definition(), consumer).map(|budget| budget.name.clone()),
         // One count per priority.
         waiting: [0; 3],
         oldest_wait: None,
@@ -118,14 +120,14 @@ pub(crate) fn budgets(
     now: Stamp,
 ) -> Vec<BudgetFigures> {
     let mut figures = Vec::new();
-    for budget in &state.effective.budgets {
+    for budget in &state.definition().budgets {
         let schedule = budget.schedule.as_ref();
         let change = schedule.and_then(|schedule| schedule.next_change(now.wall));
         figures.push(BudgetFigures {
             budget: budget.name.clone(),
             open: schedule.is_none_or(|schedule| schedule.is_open(now.wall)),
             changes_in: change.map(|change| Nanos(change.0.saturating_sub(now.wall.0).cast_unsigned())),
-            uses: (0..state.limits.len())
+            uses: (0..state.limits.states().len())
                 .flat_map(|limit_index| uses_of_limit(state, limit_index, budget, is_wanted, max, now))
                 .collect(),
         });
@@ -142,7 +144,8 @@ fn uses_of_limit(
     max: usize,
     now: Stamp,
 ) -> Vec<BudgetUse> {
-    let Some(share) = state.limits[limit_index].shares.iter().find(|share| share.budget == budget.name)
+    let Some(share) =
+        state.limits.states()[limit_index].shares.iter().find(|share| share.budget == budget.name)
     else {
         return Vec::new();
     };
@@ -166,11 +169,11 @@ fn use_of(
     scope_value: &Label,
     now: Stamp,
 ) -> BudgetUse {
-    let limit = &state.effective.limits[limit_index];
+    let limit = &state.definition().limits[limit_index];
     let mut reserve = 0;
     let mut ceiling = 0;
     if let Some((_, defined)) =
-        state.effective.shares_of(limit).find(|(budget, _)| budget.name == share.budget)
+        state.definition().shares_of(limit).find(|(budget, _)| budget.name == share.budget)
     {
         reserve = limit.kind.percent(defined.reserve_percent);
         ceiling = limit.kind.percent(defined.ceiling_percent);
@@ -203,11 +206,11 @@ fn rate_use(
     scope_value: &Label,
     now: Stamp,
 ) -> (u64, u64) {
-    let LimitState { counters: Counters::Rate(counters), .. } = &state.limits[limit_index] else {
+    let LimitState { counters: Counters::Rate(counters), .. } = &state.limits.states()[limit_index] else {
         return (0, 0);
     };
     let Counters::Rate(used) = &share.used else { return (0, 0) };
-    let dispatch_tolerance = state.effective.dispatch_tolerance;
+    let dispatch_tolerance = state.definition().dispatch_tolerance;
     let whole = counters.get(scope_value);
 
     let mut reserve_left = 0;

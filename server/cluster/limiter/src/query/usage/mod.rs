@@ -7,9 +7,9 @@ mod budgets;
 
 use crate::{
     Limiter,
-    counter::{RateCounter, SlotHolder, Slots},
-    limits::{Counters, Demand, Scoped, time_until_room},
-    model::{ClusterTime, CounterFigures, HeldSlot, Label, LimitFigures, ResourceName, ResourceUsage, Stamp},
+    counter::{RateCounter, Slots},
+    limits::{Counters, Demand},
+    model::{ClusterTime, CounterFigures, Label, LimitFigures, ResourceName, ResourceUsage, Stamp},
     resource::ResourceState,
 };
 
@@ -34,18 +34,17 @@ impl Limiter {
                 || scope_value.is_none_or(|scope_value| scope_value == value)
                 || as_subject.as_ref() == Some(value)
         };
-        let limits = (0..state.limits.len())
+        let limits = (0..state.limits.states().len())
             .map(|limit_index| figures(state, limit_index, &is_wanted, max_scope_values, now))
             .collect();
-        let held = (0..state.limits.len())
+        let held = (0..state.limits.states().len())
             .flat_map(|limit_index| self.held_slots_of_limit(state, limit_index, now.cluster));
-        // Find the permits without slots whose cost a release can still correct.
-        let settleable = state.settleable.iter().filter(|(_, ends_at)| now.cluster < **ends_at);
+
         Some(ResourceUsage {
             stored: self.describe_resource(state, now.cluster),
             limits,
             held: held.filter(|slot| is_wanted(&slot.scope_value)).take(max_held).collect(),
-            settleable_permits: settleable.count() as u64,
+            settleable_permits: state.permits.settleable_count(now.cluster),
             budgets: budgets::budgets(state, &is_wanted, max_scope_values, now),
             consumers: self.consumers(state, now),
             reached_max_instances: self.max_instances_in_way_of(name),
@@ -53,66 +52,6 @@ impl Limiter {
             waiting: 0,
             storage_full: false,
             wall_lead: None,
-        })
-    }
-
-    /// The held slots of one limit. A rate limit has none.
-    pub(crate) fn held_slots_of_limit<'a>(
-        &'a self,
-        state: &'a ResourceState,
-        limit_index: usize,
-        now: ClusterTime,
-    ) -> impl Iterator<Item = HeldSlot> + 'a {
-        let scoped = match &state.limits[limit_index].counters {
-            Counters::Slots(scoped) => Some(scoped),
-            Counters::Rate(_) => None,
-        };
-        let counters = scoped.into_iter().flat_map(Scoped::iter);
-        let held = counters
-            .flat_map(|(value, slots)| slots.held().map(move |(index, holder)| (value, index, holder)));
-        held.filter_map(move |(value, index, holder)| {
-            self.held_slot(state, limit_index, value, index, holder, now)
-        })
-    }
-
-    /// Describes one slot and its holder. `None` if the slot is due to be reclaimed.
-    fn held_slot(
-        &self,
-        state: &ResourceState,
-        limit_index: usize,
-        value: &Label,
-        index: u32,
-        holder: &SlotHolder,
-        now: ClusterTime,
-    ) -> Option<HeldSlot> {
-        if holder.reclaim_at <= now {
-            return None;
-        }
-        let limit = &state.effective.limits[limit_index];
-        let limit_id = state.limits[limit_index].id;
-
-        // Skip a slot whose permit record was evicted.
-        let permit = self.permits.get(holder.permit)?;
-        let slot = permit.slots.iter().find(|slot| (slot.limit, slot.index) == (limit_id, index))?;
-        // A slot of a shadow limit can have a shorter lease than its permit, so derive that lease from the
-        // time at which the slot is reclaimed. That does not work for a silent worker (one that has stopped
-        // sending heartbeats), whose slot may be reclaimed early.
-        let is_silent = permit.silent_since.is_some();
-        let lease_end =
-            if is_silent { permit.ends_at } else { permit.ends_at.min(holder.reclaim_at - slot.kept_for) };
-        Some(HeldSlot {
-            limit: limit.name.clone(),
-            scope_value: value.clone(),
-            index,
-            // Permit ids only rise, so each holder of a slot gets a higher generation than the one before.
-            generation: holder.permit.0,
-            permit: holder.permit,
-            consumer: permit.consumer.clone(),
-            subject: permit.subject.clone(),
-            operation: permit.operation.clone(),
-            held_for: now.since(permit.granted_at),
-            lease_left: lease_end.since(now),
-            free_in: (permit.is_unanswered || is_silent).then(|| holder.reclaim_at.since(now)),
         })
     }
 }
@@ -126,12 +65,12 @@ pub(crate) fn figures(
     max: usize,
     now: Stamp,
 ) -> LimitFigures {
-    let limit = &state.effective.limits[limit_index];
-    let params = state.counter_params(limit_index);
-    let vendor_reported = &state.limits[limit_index].reported;
+    let limit = &state.definition().limits[limit_index];
+    let params = state.limits.counter_params(limit_index);
+    let vendor_reported = &state.limits.states()[limit_index].reported;
     let mut used_up = 0;
     let count_if_used_up = |counter: &CounterFigures| used_up += u64::from(counter.is_used_up());
-    let (counters, counter_count) = match &state.limits[limit_index].counters {
+    let (counters, counter_count) = match &state.limits.states()[limit_index].counters {
         Counters::Rate(scoped) => {
             // An idle counter may have been dropped although the vendor still blocks its key, consumer or
             // subject. Report an unused counter in its place, so that the block is visible.
@@ -150,7 +89,7 @@ pub(crate) fn figures(
                     amount: 1,
                     fits: false,
                 };
-                counter.room_in = Some(time_until_room(state, &one_unit, now));
+                counter.room_in = Some(state.limits.time_until_room(&one_unit, now));
             }
             (listed, count)
         }
@@ -166,11 +105,11 @@ pub(crate) fn figures(
         counters,
         used_up,
         scope_values: counter_count as u64,
-        uncounted_calls: state.limits[limit_index]
+        uncounted_calls: state.limits.states()[limit_index]
             .uncounted_calls
-            .max(state.limits[limit_index].has_uncounted_grant.into()),
-        shadow_calls: state.limits[limit_index].shadow_calls.as_deref().copied(),
-        longest_call: limit.kind.concurrency().and(state.durations.longest_served(now.cluster)),
+            .max(state.limits.states()[limit_index].has_uncounted_grant.into()),
+        shadow_calls: state.limits.states()[limit_index].shadow_calls.as_deref().copied(),
+        longest_call: limit.kind.concurrency().and(state.permits.longest_call(now.cluster)),
     }
 }
 
@@ -182,8 +121,8 @@ fn rate_figures(
     counter: &RateCounter,
     now: Stamp,
 ) -> CounterFigures {
-    let limit_state = &state.limits[limit_index];
-    let params = state.counter_params(limit_index);
+    let limit_state = &state.limits.states()[limit_index];
+    let params = state.limits.counter_params(limit_index);
     // Log versions before 6 store the use by programs outside Tollgate in `reported`, and later versions in
     // `by_others`.
     let refill_time = params.kind.full_refill_time().unwrap_or_default();
@@ -211,9 +150,9 @@ fn slot_figures(
     slots: &Slots,
     now: ClusterTime,
 ) -> Option<CounterFigures> {
-    let limit_state = &state.limits[limit_index];
+    let limit_state = &state.limits.states()[limit_index];
     // After refusals by the vendor, fewer slots may be usable than the limit defines.
-    let defined = state.effective.limits[limit_index].kind.concurrency()?;
+    let defined = state.definition().limits[limit_index].kind.concurrency()?;
     let usable = limit_state.usable_concurrency(defined, value, now);
     Some(CounterFigures {
         scope_value: value.clone(),
@@ -225,7 +164,7 @@ fn slot_figures(
         held_for: limit_state.reported.blocked_for(value, now),
         pace: None,
         room_in: None,
-        refusals: limit_state.restricted_slots.refusals(value, now),
+        refusals: limit_state.reduced_slots.refusals(value, now),
     })
 }
 

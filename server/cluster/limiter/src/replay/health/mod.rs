@@ -1,6 +1,5 @@
-//! State in which the limiter inferred a vendor's limits from failed calls, before
-//! [`LogVersion::CONTROLLER_RESTRICTS`](crate::LogVersion::CONTROLLER_RESTRICTS). Nodes need it only to apply
-//! older log entries, so its behaviour must not change.
+//! How the limiter inferred a vendor's limits from failed calls before log version 6. Nodes need this only to
+//! apply older log entries, so its behaviour must not change.
 
 pub(super) mod backoff;
 mod conditions;

@@ -29,20 +29,20 @@ impl Probing {
 
 impl Pace {
     /// Creates a pace that rises by doubling from `from` to `full`.
-    pub(crate) fn probing(began: ClusterTime, from: u64, full: u64, probing: Probing) -> Pace {
+    pub(in crate::health) fn probing(began: ClusterTime, from: u64, full: u64, probing: Probing) -> Pace {
         let pace = Pace { probing: Some(probing), ..Pace::rising(began, from.max(1), full, Nanos::ZERO) }
             .because(PaceCause::Refusals);
         Pace { duration: Nanos(pace.segments(probing).map(|segment| segment.lasts).sum()), ..pace }
     }
 
     /// Holds the initial rate for the duration `flat_for` before the rise.
-    pub(crate) fn level_for(self, flat_for: Nanos) -> Pace {
+    pub(super) fn level_for(self, flat_for: Nanos) -> Pace {
         Pace { flat_for, ..self }
     }
 
     /// The rate after rising for `nanos_risen`, and the integral of the rate over that time, which measures
     /// the allowed amount.
-    pub(crate) fn probing_progress(&self, probing: Probing, nanos_risen: u64) -> Progress {
+    pub(in crate::health) fn probing_progress(&self, probing: Probing, nanos_risen: u64) -> Progress {
         let mut nanos_left = nanos_risen;
         let mut total = Progress { rate: self.from, integral: 0 };
         for segment in self.segments(probing) {

@@ -4,7 +4,7 @@
 //! Such a group of calls is a *scope*, and its reduced rate is a *pace*. `last_granted` is the newest permit
 //! so far: it tells the calls that were granted before a slowdown or a resume from later calls.
 //!
-//! Only the replay of log versions before 6 uses this table. `health/restrictions.rs` has replaced it.
+//! Only the replay of log versions before 6 uses this table. `health/restrictions/` has replaced it.
 
 use minicbor::{Decode, Encode};
 

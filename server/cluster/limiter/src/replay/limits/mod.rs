@@ -1,22 +1,23 @@
-//! Replays the vendor's remaining quotas in log entries from before
-//! [`LogVersion::EXTERNAL_USAGE_CAN_DECREASE`]. Those versions debit the use by programs outside Tollgate,
-//! but never refund it. `use_by_others.rs` handles newer entries.
+//! How limits reacted to the vendor's responses before log version 6. Its behaviour must not change.
+//!
+//! Those versions debit the use by programs outside Tollgate, but never refund it. `limits/vendor/probes.rs`
+//! handles newer entries.
 
 pub(crate) mod adapt_slots;
 mod summed_use;
 mod upgrade;
 pub(super) mod usable_slots;
 
-use super::limit::{Counters, counter_params_of};
-use crate::{
-    model::{Label, LogVersion, PermitId, Stamp, percent_of},
-    resource::ResourceState,
+use super::{
+    Limits,
+    limit::{Counters, counter_params_of},
 };
+use crate::model::{Label, LogVersion, PermitId, Stamp, percent_of};
 
 /// Debits the trusted part of `undebited_use`, the use outside Tollgate that the response for permit `id` has
 /// revealed.
 pub(crate) fn debit(
-    state: &mut ResourceState,
+    limits: &mut Limits,
     limit_index: usize,
     scope_value: &Label,
     id: PermitId,
@@ -24,10 +25,10 @@ pub(crate) fn debit(
     log_version: LogVersion,
     now: Stamp,
 ) {
-    let ResourceState { effective: definition, limits, .. } = state;
+    let Limits { effective: definition, states, .. } = limits;
     let limit = &definition.limits[limit_index];
     let Some(refill_time) = limit.kind.full_refill_time() else { return };
-    let limit_state = &mut limits[limit_index];
+    let limit_state = &mut states[limit_index];
     let Counters::Rate(counters) = &mut limit_state.counters else { return };
     let Some(counter) = counters.get_mut(scope_value) else { return };
 

@@ -3,9 +3,9 @@
 
 use crate::{
     call::ReportedCall,
-    limits::is_rate_spent,
+    health::Health,
+    limits::{Limits, replay::adapt_slots},
     model::{CallScope, Label, Nanos, Stamp},
-    resource::ResourceState,
 };
 
 /// Each failure pauses its operation or endpoint for as long as the resource grants this many calls.
@@ -16,17 +16,17 @@ const PAUSE_MAX: Nanos = Nanos::from_secs(10);
 
 const REASON: &str = "the vendor keeps failing these calls, and others need the limit";
 
-pub(crate) fn pause(state: &mut ResourceState, call: &ReportedCall, now: Stamp) {
+pub(crate) fn pause(health: &mut Health, limits: &Limits, call: &ReportedCall, now: Stamp) {
     let action = call.caller.operation_or_endpoint();
     let is_wasteful = call.outcome.succeeded() == Some(false)
-        && state.conditions.is_broken(action)
-        && call.stored_permit.is_some_and(|permit| is_rate_spent(state, permit, now));
+        && health.conditions.is_broken(action)
+        && call.stored_permit.is_some_and(|permit| adapt_slots::is_rate_spent(limits, permit, now));
     if !is_wasteful {
         return;
     }
     let calls = CallScope { operation: action.clone(), ..CallScope::of_key(call.key.clone()) };
-    let more = state.conditions.time_to_grant(call.cost.saturating_mul(CALLS_PER_FAILURE), now.cluster);
-    let duration = (state.legacy_refused.paused_for(&calls, now.cluster) + more).min(PAUSE_MAX);
+    let more = health.conditions.time_to_grant(call.cost.saturating_mul(CALLS_PER_FAILURE), now.cluster);
+    let duration = (health.legacy_refused.paused_for(&calls, now.cluster) + more).min(PAUSE_MAX);
     let reason = Label::new(REASON).expect("it is a label");
-    state.legacy_refused.pause(&calls, now.cluster + duration, &reason, now.cluster);
+    health.legacy_refused.pause(&calls, now.cluster + duration, &reason, now.cluster);
 }

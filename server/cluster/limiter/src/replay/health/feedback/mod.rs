@@ -5,41 +5,38 @@ mod broken_action;
 mod refusal;
 
 use crate::{
-    call::ReportedCall,
+    apply::Events,
+    call::{CallLabels, ReportedCall},
     health::{
+        Health,
         conditions::EndedCall,
         feedback::{circuits::may_suspend_key, spent_quota},
     },
-    limits::{replay::adapt_slots, vendor::figures},
-    model::{CallOutcome, CircuitChange, ClusterTime, LogVersion, PermitId, Stamp, VendorAnswer},
-    permits::Permits,
-    resource::ResourceState,
+    limits::{Limits, replay::adapt_slots},
+    model::{CallOutcome, ClusterTime, LogVersion, Stamp},
+    permits::OpenCalls,
 };
 
-/// Applies a call's outcome and the vendor's response to the resource. Returns the circuits that changed
-/// state. `newest_permit` is the last permit granted so far.
+/// Applies a call's outcome and the vendor's response. Returns whether they are a new refusal.
 pub(crate) fn apply_feedback(
-    state: &mut ResourceState,
-    permits: &Permits,
+    health: &mut Health,
+    limits: &mut Limits,
+    open_calls: OpenCalls,
     call: &ReportedCall,
-    answer: Option<&VendorAnswer>,
-    newest_permit: PermitId,
+    events: &mut Events,
     now: Stamp,
-) -> Vec<CircuitChange> {
-    let call = &ReportedCall {
-        outcome: record_and_classify_outcome(state, call, answer, newest_permit, now.cluster),
-        ..*call
-    };
+) -> bool {
+    let call = &ReportedCall { outcome: record_and_classify_outcome(health, call, now.cluster), ..*call };
     // Record the attempt, to find out whether an earlier attempt of the same call has failed too.
     let id = call.id.filter(|_| call.log_version >= LogVersion::RETRIES_COUNT_ONCE && !call.was_reported);
     let is_retry = id.is_some_and(|id| {
-        state.conditions.note_try(id, call.permit, call.outcome, newest_permit, now.cluster)
+        health.conditions.note_try(id, call.permit, call.outcome, call.newest_permit, now.cluster)
     });
+
     // Pass the outcome to the circuit breakers, unless an earlier report has done so.
-    let mut circuit_changes = Vec::new();
     if !call.was_reported {
-        let suspends_key =
-            answer.is_some_and(|answer| answer.rejects_key) && may_suspend_key(state, call, now);
+        let suspends_key = call.answer.is_some_and(|answer| answer.rejects_key)
+            && may_suspend_key(health, limits, call, now);
         let ended = EndedCall {
             action: call.caller.operation_or_endpoint(),
             permit: call.permit,
@@ -49,49 +46,58 @@ pub(crate) fn apply_feedback(
             suspends_key,
             open_calls: None,
         };
-        circuit_changes = state.conditions.record_outcome(
-            &state.effective,
+        events.circuit_changes.extend(health.conditions.record_outcome(
+            limits.definition(),
             call.key,
             ended,
             call.log_version,
-            newest_permit,
+            call.newest_permit,
             now.cluster,
-        );
+        ));
         // Delay an operation or endpoint that keeps failing, if other calls need its limit.
-        broken_action::pause(state, call, now);
+        broken_action::pause(health, limits, call, now);
     }
+
     // `answer` is `None` for releases that an older Tollgate version logged, because that version did not
     // record vendors' responses.
-    if let Some(answer) = answer {
-        let has_lowered_slots = adapt_slots::record_refusal(state, permits, call, answer, is_retry, now);
-        refusal::apply(state, call, answer, is_retry, has_lowered_slots, newest_permit, now);
-        figures::apply(state, call, answer, now);
-        if call.log_version >= LogVersion::SPENT_QUOTAS_PAUSE {
-            spent_quota::apply(state, call, answer, now);
-        }
+    let Some(answer) = call.answer else { return false };
+    let is_load_shedding =
+        call.outcome == CallOutcome::ServerError && answer.status == 503 && answer.wait.is_some();
+    let is_new_refusal = (call.outcome == CallOutcome::Throttled || is_load_shedding)
+        && !call.was_reported
+        && limits.is_after_operator_change(call)
+        && call.log_version >= LogVersion::REFUSALS_REDUCE_SLOTS;
+    let has_lowered_slots = is_new_refusal
+        && call.stored_permit.is_some_and(|permit| {
+            let is_paced = health.conditions.is_backing_off(&permit.key, now.cluster)
+                || health
+                    .legacy_refused
+                    .is_backing_off(&CallLabels::from_permit(permit).scope(), now.cluster);
+            adapt_slots::record_refusal(limits, open_calls, call, answer, is_retry, is_paced, now)
+        });
+    refusal::apply(health, limits, call, answer, is_retry, has_lowered_slots, now);
+    limits.adopt_figures(call, answer, now);
+    if call.log_version >= LogVersion::SPENT_QUOTAS_PAUSE {
+        spent_quota::apply(health, limits, call, answer, now);
     }
-    circuit_changes
+    is_new_refusal
 }
 
 /// Records successes and 503s, and returns the outcome that circuit breakers and reduced rates count. That is
 /// the reported outcome, except that a 503 between successes becomes `Throttled`: the vendor is shedding
 /// load, and is not down.
-fn record_and_classify_outcome(
-    state: &mut ResourceState,
-    call: &ReportedCall,
-    answer: Option<&VendorAnswer>,
-    newest_permit: PermitId,
-    now: ClusterTime,
-) -> CallOutcome {
+fn record_and_classify_outcome(health: &mut Health, call: &ReportedCall, now: ClusterTime) -> CallOutcome {
     if call.log_version < LogVersion::INTERMITTENT_503_IS_THROTTLING {
         return call.outcome;
     }
-    let is_bare_503 = answer.is_some_and(|answer| answer.status == 503 && answer.wait.is_none());
+    let is_bare_503 = call.answer.is_some_and(|answer| answer.status == 503 && answer.wait.is_none());
     match call.outcome {
-        CallOutcome::Ok => state.conditions.note_served(call.permit, now),
+        CallOutcome::Ok => health.conditions.note_served(call.permit, now),
         // `note_unavailable` records the 503, and returns whether it counts as a refusal.
         CallOutcome::ServerError
-            if is_bare_503 && !call.was_reported && state.conditions.note_unavailable(newest_permit, now) =>
+            if is_bare_503
+                && !call.was_reported
+                && health.conditions.note_unavailable(call.newest_permit, now) =>
         {
             return CallOutcome::Throttled;
         }

@@ -12,17 +12,15 @@ use std::borrow::Cow;
 use crate::{
     call::ReportedCall,
     health::{
+        Health,
         feedback::{
             failure_scope::{applies_to_call, normal_rates, shared_labels},
             vendor_block::{self, BlockResult},
         },
         replay::pacer::{Refusal, RefusalWait},
     },
-    limits::enforced_limit_index,
-    model::{
-        CallLabel, CallOutcome, CallScope, Label, Limit, LogVersion, Nanos, PermitId, Stamp, VendorAnswer,
-    },
-    resource::ResourceState,
+    limits::Limits,
+    model::{CallLabel, CallOutcome, CallScope, Label, Limit, LogVersion, Nanos, Stamp, VendorAnswer},
 };
 
 /// The group of calls that must wait after the vendor refused a call, such as all calls of one operation. It
@@ -42,33 +40,33 @@ struct RefusalScope {
 /// `has_lowered_slots` means that the refusal has already lowered the usable slots, so the rate stays as it
 /// is.
 pub(crate) fn apply(
-    state: &mut ResourceState,
+    health: &mut Health,
+    limits: &mut Limits,
     call: &ReportedCall,
     answer: &VendorAnswer,
     is_retry: bool,
     has_lowered_slots: bool,
-    newest_permit: PermitId,
     now: Stamp,
 ) {
     let answer = &*without_limits_of_model(call, answer);
     // False if an operator has defined or resumed the resource since the call got its permit.
-    let is_after_resource_change = call.is_after_resource_change(state);
-    let wait = answer.wait.map(|wait| wait.min(state.effective.feedback.longest_wait));
+    let is_after_resource_change = limits.is_after_operator_change(call);
+    let wait = answer.wait.map(|wait| wait.min(limits.definition().feedback.longest_wait));
     if has_lowered_slots && wait.is_none() {
         return;
     }
-    let scope = refusal_scope(state, call, answer);
+    let scope = refusal_scope(limits, call, answer);
 
     // First, block the limits that the response names. With a stated wait, that may be enough.
     let block_result = wait
         .filter(|_| is_after_resource_change)
-        .map(|wait| vendor_block::block_exhausted(state, call, answer, wait, now));
+        .map(|wait| vendor_block::block_exhausted(limits, call, answer, wait, now));
     if block_result == Some(BlockResult::Blocked) {
         return;
     }
     let blocked = match wait {
         Some(_) => Default::default(),
-        None => vendor_block::block_until_room(state, call, answer, now),
+        None => vendor_block::block_until_room(limits, call, answer, now),
     };
     let mut refusal = Refusal {
         permit: call.permit,
@@ -90,13 +88,14 @@ pub(crate) fn apply(
     let has_new_information = is_after_resource_change && (!call.was_reported || wait.is_some());
     let wait_for_key = match scope {
         Some(_) if !has_new_information => None,
-        Some(scope) => pause_group(state, call, &scope, refusal, &answer.reason, newest_permit, now),
+        Some(scope) => pause_group(health, limits, call, &scope, refusal, &answer.reason, now),
         None => Some(refusal.wait),
     };
 
     // Third, slow down or pause the whole key. `ramp_up_after_pause` schedules the return to the full rate
     // after a pause.
-    let ResourceState { effective: definition, availability, conditions, .. } = state;
+    let definition = limits.definition();
+    let Health { availability, conditions, .. } = health;
     let mut key_paused_until = None;
     if let Some(wait) = wait_for_key {
         // `NoRoom` means that the limit could not store another block.
@@ -107,7 +106,7 @@ pub(crate) fn apply(
                 call.key,
                 refusal,
                 call.log_version,
-                (newest_permit, now.cluster),
+                (call.newest_permit, now.cluster),
             );
             key_paused_until = paused.filter(|_| refusal.wait == RefusalWait::Unstated);
         }
@@ -138,7 +137,7 @@ fn without_limits_of_model<'a>(call: &ReportedCall, answer: &'a VendorAnswer) ->
 }
 
 /// The group of calls that must wait. `None` if the response concerns the whole key, or is no refusal.
-fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswer) -> Option<RefusalScope> {
+fn refusal_scope(limits: &Limits, call: &ReportedCall, answer: &VendorAnswer) -> Option<RefusalScope> {
     // If a server error comes with a retry time, assume at first that only the failed operation or endpoint
     // must wait.
     if call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
@@ -156,14 +155,14 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
     {
         return None;
     }
-    let definition = &state.effective;
+    let definition = limits.definition();
     // Without a stored permit, the report may omit the call's operation, consumer or subject. Assume then
     // that a limit that depends on the missing value may apply to the call.
     let may_count = |limit: &&Limit| applies_to_call(limit, &call.caller, call.stored_permit.is_some());
     let enforced = || definition.limits.iter().filter(|limit| !limit.shadow);
     let applying = || enforced().filter(may_count);
     let named = || {
-        let limits = answer.exhausted.iter().filter_map(|name| enforced_limit_index(state, name));
+        let limits = answer.exhausted.iter().filter_map(|name| limits.enforced_position(name));
         limits.map(|at| &definition.limits[at]).filter(may_count)
     };
     // Find the labels that define the group: from the response if possible, and otherwise from the limits.
@@ -202,15 +201,16 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
 /// Returns a wait if all calls with this key must pause: either the vendor has also refused another operation
 /// or endpoint, or the table of paused groups is full.
 fn pause_group(
-    state: &mut ResourceState,
+    health: &mut Health,
+    limits: &Limits,
     call: &ReportedCall,
     RefusalScope { calls, is_inferred, may_widen }: &RefusalScope,
     refusal: Refusal,
     reason: &Label,
-    newest_permit: PermitId,
     now: Stamp,
 ) -> Option<RefusalWait> {
-    let ResourceState { effective: definition, legacy_refused: refused, conditions, .. } = state;
+    let definition = limits.definition();
+    let Health { legacy_refused: refused, conditions, .. } = health;
     let wait_of_other_groups = refused.refused_beside(calls, now.cluster).filter(|_| *may_widen);
     // A pace of the whole key shows that the vendor's limit covers all of its calls, so this refusal is
     // evidence for that pace.
@@ -227,7 +227,7 @@ fn pause_group(
         *is_inferred,
         (rates, conditions),
         (refusal, reason),
-        (newest_permit, now.cluster),
+        (call.newest_permit, now.cluster),
     ) {
         return Some(refusal.wait);
     }
