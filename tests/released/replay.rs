@@ -62,7 +62,7 @@ fn replay(log: &Recovered) -> BTreeMap<u64, u64> {
         // A term begins with an empty entry.
         if !stored.data.is_empty() {
             let entry = Entry::decode(&stored.data, LogVersion::LATEST).unwrap();
-            machine.apply((stored.index, stored.term), &entry, &mut Vec::new(), &mut Vec::new());
+            machine.apply((stored.index, stored.term), &entry, &mut Vec::new());
         }
         digests.insert(stored.index, machine.digest());
     }

@@ -141,7 +141,7 @@ fn machine() -> Machine {
     let members = Members { by_id: BTreeMap::from([(1, member)]), ..Members::default() };
     let mut machine = Machine::founded(members);
     let (index, term) = (2, 1);
-    machine.apply((index, term), &entry(), &mut Vec::new(), &mut Vec::new());
+    machine.apply((index, term), &entry(), &mut Vec::new());
     machine
 }
 
@@ -169,7 +169,7 @@ proptest! {
     fn a_damaged_state_machine_that_still_decodes_can_apply_an_entry(bytes in damaged(machine().encode())) {
         if let Ok(mut machine) = Machine::decode(&bytes) {
             let (index, term) = (3, 1);
-            machine.apply((index, term), &entry(), &mut Vec::new(), &mut Vec::new());
+            machine.apply((index, term), &entry(), &mut Vec::new());
             Machine::decode(&machine.encode()).map(|_| ()).map_err(TestCaseError::fail)?;
         }
     }

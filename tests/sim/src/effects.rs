@@ -96,7 +96,7 @@ impl Simulation {
     /// Starts to write a snapshot of the state machine in the background.
     fn begin_snapshot(&mut self, process: ProcessId, machine: &Machine) {
         let sealed = snapshot_file::seal(&machine.encode());
-        if machine.limiter().has_pending_template_changes() {
+        if machine.limiter().view().has_pending_template_changes() {
             self.coverage.hit("snapshot taken during a change of a template");
         }
         if let Some(node) = self.nodes.get_mut(&process.id) {

@@ -40,8 +40,7 @@ impl Simulation {
             (0..self.scenario.definitions().len()).map(workload::resource_name).chain(instance_names());
         let max_scope_values = 0;
         let max_held = 10_000;
-        let usages =
-            names.filter_map(|name| limiter.usage(limiter.now(), &name, None, max_scope_values, max_held));
+        let usages = names.filter_map(|name| limiter.view().usage(&name, None, max_scope_values, max_held));
         let held = usages.flat_map(|usage| {
             let resource = usage.stored.resource.name.clone();
             // A slot with `free_in` is still taken for an unanswered call, but that call's permit has ended.

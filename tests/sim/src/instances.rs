@@ -23,7 +23,9 @@ impl Simulation {
     /// instances.
     pub(super) fn hit_if_template_is_changing(&mut self, node: NodeId, event: &'static str) {
         let running = self.running(node);
-        if running.is_some_and(|running| running.replica.machine().limiter().has_pending_template_changes()) {
+        if running
+            .is_some_and(|running| running.replica.machine().limiter().view().has_pending_template_changes())
+        {
             self.coverage.hit(event);
         }
     }
@@ -36,14 +38,14 @@ static REQUESTS: LazyLock<Vec<Acquire>> = LazyLock::new(|| instance_names().map(
 fn instance_list(at: Nanos, node: NodeId, machine: &Machine) -> InstanceList {
     let limiter = machine.limiter();
     // `has_resource` is also true if a template would create the instance, so rule out those names first.
-    let existing = REQUESTS.iter().filter(|request| limiter.missing_instance(request).is_none());
-    let existing = existing.map(|request| &request.resource).filter(|name| limiter.has_resource(name));
+    let existing = REQUESTS.iter().filter(|request| limiter.view().missing_instance(request).is_none());
+    let existing = existing.map(|request| &request.resource).filter(|name| limiter.view().has_resource(name));
     InstanceList {
         at,
         node,
         index: machine.index(),
-        resources: existing.map(|name| (name.clone(), limiter.template_of(name).cloned())).collect(),
-        has_pending_template_changes: limiter.has_pending_template_changes(),
+        resources: existing.map(|name| (name.clone(), limiter.view().template_of(name).cloned())).collect(),
+        has_pending_template_changes: limiter.view().has_pending_template_changes(),
         next_due: limiter.next_due(),
     }
 }

@@ -32,7 +32,7 @@ mod tolerance;
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use tollgate_limiter::{CallScope, ClusterTime, Limiter, ResourceName, Restrict, Restriction};
+use tollgate_limiter::{CallScope, ClusterTime, Events, Limiter, ResourceName, Restrict, Restriction};
 
 use self::resource::ResourceController;
 
@@ -61,13 +61,14 @@ struct RestrictionChange {
 }
 
 impl Controller {
-    /// Takes in the log entry that `limiter` has just applied, and returns the commands to propose, in order.
-    pub fn observe(&mut self, limiter: &Limiter) -> Vec<Restrict> {
+    /// Takes in the events of the log entry that `limiter` has just applied, and returns the commands to
+    /// propose, in order.
+    pub fn observe(&mut self, events: &Events, limiter: &Limiter) -> Vec<Restrict> {
         let now = limiter.now().cluster;
         let attempts_per_resource =
             (ATTEMPTS_TOTAL / self.by_resource.len().max(1)).clamp(ATTEMPTS_MIN, ATTEMPTS_MAX);
         let mut commands = Vec::new();
-        for event in limiter.call_events() {
+        for event in &events.call_events {
             let changes = match self.by_resource.get_mut(&event.resource) {
                 Some(controller) if controller.epoch() == event.epoch => {
                     controller.observe(event, attempts_per_resource, now)
@@ -76,8 +77,11 @@ impl Controller {
                 // changed. The epoch changes when an operator edits or resumes the resource.
                 _ => {
                     self.drop_idle_resources(now);
-                    let mut controller =
-                        ResourceController::new(event.epoch, limiter.restrictions(&event.resource), now);
+                    let mut controller = ResourceController::new(
+                        event.epoch,
+                        limiter.view().restrictions(&event.resource),
+                        now,
+                    );
                     let changes = controller.observe(event, attempts_per_resource, now);
                     self.by_resource.insert(event.resource.clone(), controller);
                     changes

@@ -54,12 +54,11 @@ impl Leader {
     /// Applies a command and the restrictions that follow from it. Each takes a millisecond.
     fn apply(&mut self, command: Command) -> CommandResult {
         self.advance(Nanos::from_millis(1));
-        let mut results = Vec::new();
-        self.limiter.apply(self.now, &[command], &mut results);
-        for restrict in self.controller.observe(&self.limiter) {
+        let mut events = self.limiter.apply(self.now, &[command]);
+        for restrict in self.controller.observe(&events, &self.limiter) {
             self.apply(restrict.into()).expect("the restriction is current");
         }
-        results.remove(0)
+        events.results.remove(0)
     }
 
     fn advance(&mut self, span: Nanos) {
@@ -122,7 +121,10 @@ fn the_queue_wait_for_retries_to_a_failing_endpoint_is_capped_despite_heavy_othe
 
     let retry = retry_at("exports");
 
-    assert_eq!(leader.limiter.wait_max(leader.now, &retry), Some(ProbedPause::BROKEN_ENDPOINT_WAIT_MAX));
+    assert_eq!(
+        leader.limiter.at(leader.now).request(&retry).wait_max(),
+        Some(ProbedPause::BROKEN_ENDPOINT_WAIT_MAX)
+    );
 }
 
 #[test]
@@ -149,7 +151,7 @@ fn the_queue_wait_for_retries_is_capped_only_if_failures_continue_after_retry_af
             }
         }
 
-        assert_eq!(leader.limiter.wait_max(leader.now, &retry), expected_wait_max);
+        assert_eq!(leader.limiter.at(leader.now).request(&retry).wait_max(), expected_wait_max);
     }
 }
 
@@ -195,7 +197,7 @@ fn refusals_of_one_api_key_do_not_lower_a_concurrency_limit_that_other_keys_shar
         }
 
         // Where the slots are not lowered, another restriction takes their place.
-        let restrictions = leader.limiter.restrictions(&resource_name());
+        let restrictions = leader.limiter.view().restrictions(&resource_name());
         assert_eq!(restrictions.len(), 1, "{restrictions:?}");
         assert_eq!(matches!(restrictions[0].restriction, Restriction::Slots(_)), lowers_slots);
     }
@@ -213,7 +215,7 @@ fn a_lower_rate_outlasts_a_stated_wait() {
     leader.advance(Nanos::from_secs(61));
 
     leader.acquire_at("contacts").expect("the wait is over");
-    let restrictions = leader.limiter.restrictions(&resource_name());
+    let restrictions = leader.limiter.view().restrictions(&resource_name());
     assert!(restrictions.iter().any(|restrict| matches!(restrict.restriction, Restriction::Rate(_))));
 }
 
@@ -314,13 +316,15 @@ impl Leader {
 
     /// The spacing or lower rate that applies to all subjects.
     fn shared_rate(&self) -> Option<ReducedRate> {
-        self.limiter.restrictions(&resource_name()).iter().find_map(|restrict| match restrict.restriction {
-            Restriction::Rate(rate)
-                if restrict.calls.subject.is_empty() && self.now.cluster < restrict.until =>
-            {
-                Some(rate)
+        self.limiter.view().restrictions(&resource_name()).iter().find_map(|restrict| {
+            match restrict.restriction {
+                Restriction::Rate(rate)
+                    if restrict.calls.subject.is_empty() && self.now.cluster < restrict.until =>
+                {
+                    Some(rate)
+                }
+                _ => None,
             }
-            _ => None,
         })
     }
 }

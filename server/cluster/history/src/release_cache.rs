@@ -39,7 +39,7 @@ impl ReleaseCache {
         let mut holders = Vec::with_capacity(releases.count());
         for (position, command) in commands.iter().enumerate() {
             if let Command::Release(release) = command
-                && let Some(holder) = limiter.holder(release.permit)
+                && let Some(holder) = limiter.view().holder(release.permit)
             {
                 holders.push((position, holder));
             }
@@ -82,14 +82,14 @@ impl ReleaseCache {
 
     /// Returns the feedback rules for a call, even if the call's permit was recently released.
     pub fn feedback_rules(&self, called: &CallTarget, limiter: &Limiter) -> Option<FeedbackRules> {
-        if let Some(rules) = limiter.feedback_rules(called) {
+        if let Some(rules) = limiter.view().feedback_rules(called) {
             return Some(rules.clone());
         }
         // The limiter does not know the target. If it is a released permit, use the rules of its resource,
         // without an API key.
         let CallTarget::Permit(permit) = called else { return None };
         let resource = self.holder(*permit)?.resource.clone();
-        limiter.feedback_rules(&CallTarget::Resource { resource, key: Label::default() }).cloned()
+        limiter.view().feedback_rules(&CallTarget::Resource { resource, key: Label::default() }).cloned()
     }
 
     /// Returns the holder of a recently released permit, if it was recorded.

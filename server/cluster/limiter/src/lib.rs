@@ -5,12 +5,12 @@
 //! digest on every node. The Raft replica around it decides *when* a command is applied and which caller gets
 //! the reply. Only this crate decides what a command does.
 //!
-//! [`Limiter::apply`] is the only way to change the state, and returns what happened as [`Events`]. Questions go to
-//! a [`View`], or to a [`DryRun`] of commands that are not applied yet. The vocabulary is in [`model`], a crate
-//! that the proxy and the commands use too.
+//! [`Limiter::apply`] is the only way to change the state, and returns what happened as [`Events`]. Questions
+//! go to a [`View`], or to a [`DryRun`] of commands that are not applied yet. The vocabulary is in [`model`],
+//! a crate that the proxy and the commands use too.
 //!
-//! Each topic has a folder with its state, its commands and its tests. Its state is private, so other topics can
-//! change it only through the methods of these types:
+//! Each topic has a folder with its state, its commands and its tests. Its state is private, so other topics
+//! can change it only through the methods of these types:
 //!
 //! | folder | decides | for one resource | for the cluster |
 //! |---|---|---|---|
@@ -23,10 +23,11 @@
 //! The other folders serve them:
 //!
 //! * `apply` passes each command to its topic.
-//! * [`counter`] has one file per kind of limit, each a small integer algorithm with its proof in the comments.
+//! * [`counter`] has one file per kind of limit, each a small integer algorithm with its proof in the
+//!   comments.
 //! * `query` reads every topic, and changes none.
-//! * `replay` has only the behaviour of an older [`LogVersion`], so you can skip it. Each of its parts is a module
-//!   of the topic whose state it needs.
+//! * `replay` has only the behaviour of an older [`LogVersion`], so you can skip it. Each of its parts is a
+//!   module of the topic whose state it needs.
 //!
 //! Invariants:
 //!
@@ -62,9 +63,8 @@
 //! let acquire = Command::from(Acquire { cost: 3, ..Acquire::new(name) });
 //!
 //! let mut limiter = Limiter::new(LogVersion::LATEST);
-//! let mut answers = vec![];
 //! let entry = [Command::from(resource), acquire.clone(), acquire];
-//! limiter.apply(Stamp::default(), &entry, &mut answers);
+//! let answers = limiter.apply(Stamp::default(), &entry).results;
 //! assert!(matches!(&answers[1], Ok(CommandOutcome::Granted(grant)) if grant.usage[0].available == 2));
 //! assert!(matches!(&answers[2], Ok(CommandOutcome::Denied(denial)) if denial.retry_after == Some(Nanos::from_secs(1))));
 //! # Ok(())
@@ -99,7 +99,7 @@ pub use self::{
     limits::UncountedLimit,
     permits::ExpiredLease,
     query::{
-        BlockingKey, Forecast, Freed, Grouping, HORIZON, Holder, Load, Obstacle, Passage, ResourceFigures,
-        ResourcesCopy, Spelling, Totals, UrgentTraffic, WaitLine,
+        BlockingKey, DryRun, Forecast, Freed, Grouping, HORIZON, Holder, Load, Obstacle, Passage,
+        RequestView, ResourceFigures, ResourcesCopy, Spelling, Totals, UrgentTraffic, View, WaitLine,
     },
 };

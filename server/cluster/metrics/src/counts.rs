@@ -2,7 +2,7 @@
 //! the resource. The instances of a template share the template's series.
 //!
 //! A series is one Prometheus counter with fixed label values.
-//! `Limiter::series_name` maps an instance to its template.
+//! `View::series_name` maps an instance to its template.
 
 use std::collections::BTreeSet;
 
@@ -86,7 +86,8 @@ impl Counts {
         }
         let CallSubject::Acquire(acquire) = about else { return };
         // Count under the resource that decided.
-        let series_name = |alternative| about.resource(alternative).map(|name| limiter.series_name(name));
+        let series_name =
+            |alternative| about.resource(alternative).map(|name| limiter.view().series_name(name));
         match answer {
             Ok(CommandOutcome::Granted(grant)) if grant.replayed => {
                 // A retry has received its earlier permit again, which is not a new grant.
@@ -150,7 +151,7 @@ impl Counts {
     /// Counts a call to a vendor once, whether it was reported, released, or both.
     pub fn count_call(&mut self, call: &EndedVendorCall, limiter: &Limiter) {
         let EndedVendorCall { resource, permit, outcome, cause, held_for } = call;
-        let resource = limiter.series_name(resource);
+        let resource = limiter.view().series_name(resource);
 
         // Only a release has `held_for`. A report of the same call may have come before it.
         let is_release = held_for.is_some();
@@ -200,7 +201,7 @@ impl Counts {
 
     /// Counts the dead letters (tasks that failed permanently) and batch records that a client reports.
     pub fn count_work(&mut self, work: &WorkReport, limiter: &Limiter) {
-        let resource = limiter.series_name(&work.resource);
+        let resource = limiter.view().series_name(&work.resource);
         // Register the resource, so that `forget` removes these series together with the resource's other
         // series.
         let (metrics, _) = self.counts_of(resource);

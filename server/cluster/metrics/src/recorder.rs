@@ -43,7 +43,7 @@ impl Observer for Recorder {
                 // Count the rejection under the request's main resource (0), and not under a fallback
                 // resource.
                 let Some(resource) = about.resource(0) else { return };
-                self.counts.count_queue_full(limiter.series_name(resource));
+                self.counts.count_queue_full(limiter.view().series_name(resource));
             }
             _ => {}
         }
@@ -72,15 +72,17 @@ impl Observer for Recorder {
             }
             Observation::ResourceGone(resource) => counts.forget(&resource),
             Observation::Uncounted(uncounted) => {
-                let series_name = limiter.series_name(&uncounted.resource);
+                let series_name = limiter.view().series_name(&uncounted.resource);
                 if counts.claim_uncounted_calls_warning(series_name, clock::monotonic()) {
                     let UncountedLimit { resource, limit, dimension } = *uncounted;
                     warn!(%resource, %limit, %dimension, "calls name no amount of a limit's dimension, so the limit counts nothing for them; see `tollgate resource why`");
                 }
             }
             Observation::UnknownOperation(unknown) => {
-                let should_warn = counts
-                    .count_unknown_operation(limiter.series_name(&unknown.resource), clock::monotonic());
+                let should_warn = counts.count_unknown_operation(
+                    limiter.view().series_name(&unknown.resource),
+                    clock::monotonic(),
+                );
                 if should_warn {
                     log_unknown_operation(
                         &unknown.resource,

@@ -46,10 +46,10 @@ impl Monitor {
         queue: Option<&WaitingQueue<T>>,
         now: QueueTime,
     ) -> Figures {
-        let series = |resource| state.limiter.series_name(resource).clone();
+        let series = |resource| state.limiter.view().series_name(resource).clone();
         let stopped = self.term.stopped_consumers.iter();
         let mut figures = Figures {
-            resources: state.limiter.copy_resources(now.stamp),
+            resources: state.limiter.at(now.stamp).copy_resources(),
             waiting: Vec::new(),
             jobs: Vec::new(),
             stopped_consumers: stopped

@@ -27,7 +27,7 @@ mod waiting;
 use std::sync::Arc;
 
 use tollgate_history::{QuotaUsers, Tally, audit::Audit};
-use tollgate_limiter::{Acquire, Command, CommandResult, Limiter, Nanos, ResourceName};
+use tollgate_limiter::{Acquire, ClusterTime, Command, CommandResult, Events, Limiter, Nanos, ResourceName};
 use tollgate_queue::{QueueTime, WaitingQueue};
 
 pub use self::{
@@ -115,8 +115,8 @@ impl Monitor {
     }
 
     /// Records who has used quotas in the log entry that was just applied. Every node calls this.
-    pub fn record_quota_use(&mut self, limiter: &Limiter) {
-        self.quota_users.record(limiter.now().cluster, limiter.quota_changes());
+    pub fn record_quota_use(&mut self, events: &Events, now: ClusterTime) {
+        self.quota_users.record(now, &events.quotas);
     }
 
     /// Forgets the delays of a deleted resource.

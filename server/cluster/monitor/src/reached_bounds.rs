@@ -42,7 +42,7 @@ impl ReachedBounds {
         let resource = match error {
             // The template may be that of an alternative.
             CommandError::TooManyInstances { template, .. } => template,
-            _ => limiter.series_name(&acquire.resource),
+            _ => limiter.view().series_name(&acquire.resource),
         };
         let is_full = self.0.len() >= STREAKS_MAX;
         let streak = match self.0.entry((resource.clone(), bound)) {
@@ -100,7 +100,7 @@ impl Streak {
 
 /// The value of a bound that the definition of a resource or template sets.
 fn configured_value(limiter: &Limiter, resource: &ResourceName, bound: &StateBound) -> Option<u32> {
-    let definition = limiter.resource(limiter.now(), resource)?.resource;
+    let definition = limiter.view().resource(resource)?.resource;
     match bound {
         StateBound::Instances => Some(definition.instances.unwrap_or_default().max),
         StateBound::ScopeValues(name) => {

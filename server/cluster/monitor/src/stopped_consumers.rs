@@ -153,16 +153,17 @@ impl Stop {
     /// Updates the report, and returns the request's wait without probes. `None` if no budget stops it.
     fn refresh(&mut self, limiter: &Limiter, stamp: Stamp, resource: &ResourceName) -> Option<Nanos> {
         let consumer = &self.request.consumer;
-        let Some(result) = limiter.denial_or_error(stamp, &self.request) else {
+        let Some(result) = limiter.at(stamp).denial_or_error(&self.request) else {
             // The request would be granted, but perhaps only as a probe.
             let wait =
-                limiter.reserve_wait_without_probes(stamp, resource, consumer, self.awaited_probe()?)?;
+                limiter.at(stamp).reserve_wait_without_probes(resource, consumer, self.awaited_probe()?)?;
             self.report.room_in = Nanos::ZERO;
             return (!wait.is_zero()).then_some(wait);
         };
         let BudgetDenial { resource, exhausted, report } = describe(&self.request, &result)?;
         let longer_wait = limiter
-            .reserve_wait_without_probes(stamp, resource, consumer, exhausted)
+            .at(stamp)
+            .reserve_wait_without_probes(resource, consumer, exhausted)
             .filter(|wait| *wait > report.room_in);
         self.probed_limit = longer_wait.map(|_| exhausted.clone());
         self.report = StoppedConsumer { denied: self.report.denied, ..report };

@@ -5,8 +5,8 @@
 
 use tollgate_history::ReleaseCache;
 use tollgate_limiter::{
-    AdvertisedLimit, CallEventKind, CallOutcome, Command, CommandOutcome, CommandResult, FailureCause,
-    Limiter, Nanos, PermitId, ResourceName,
+    AdvertisedLimit, CallEventKind, CallOutcome, Command, CommandOutcome, CommandResult, Events,
+    FailureCause, Nanos, PermitId, ResourceName,
 };
 
 use crate::Monitor;
@@ -43,12 +43,11 @@ impl Monitor {
     pub fn record_entry(
         &mut self,
         commands: &[Command],
-        results: &[CommandResult],
-        limiter: &Limiter,
+        events: &Events,
         releases: &ReleaseCache,
     ) -> EntryCalls {
         let mut calls = EntryCalls::default();
-        for (command, result) in commands.iter().zip(results) {
+        for (command, result) in commands.iter().zip(&events.results) {
             if let (Command::GiveBack(_), Ok(CommandOutcome::Released(..))) = (command, result) {
                 calls.given_back += 1;
             }
@@ -61,13 +60,13 @@ impl Monitor {
             }
             calls.ended.push(call);
         }
-        for event in limiter.call_events() {
+        for event in &events.call_events {
             if let CallEventKind::ReturnedLate(age) = event.kind {
                 self.delays.record_late_permit(&event.resource, &event.labels.consumer, age);
                 calls.returned_late += 1;
             }
         }
-        for lease in limiter.expired_leases() {
+        for lease in &events.expired_leases {
             self.delays.record_expired_lease(lease);
         }
         calls

@@ -34,7 +34,7 @@ impl Backlogs {
         }
         let mut backlogs = Backlogs::default();
         for ((resource, _), waiting) in by_store {
-            let sum = backlogs.0.entry(limiter.series_name(&resource).clone()).or_default();
+            let sum = backlogs.0.entry(limiter.view().series_name(&resource).clone()).or_default();
             *sum = sum.saturating_add(waiting);
         }
         backlogs
@@ -48,7 +48,7 @@ impl Monitor {
         // The queues of a template's instances count as one queue.
         let mut lengths = BTreeMap::<_, u64>::new();
         for (resource, waiting) in queue.lengths() {
-            *lengths.entry(limiter.series_name(resource)).or_default() += waiting;
+            *lengths.entry(limiter.view().series_name(resource)).or_default() += waiting;
         }
         // The next calls of a backlog are among the waiting requests.
         for (resource, deferred) in &self.term.backlogs.0 {
@@ -56,7 +56,7 @@ impl Monitor {
             *length = (*length).max(*deferred);
         }
         for (resource, jobs) in queue.jobs_in_line(QueueTime::default()) {
-            let length = lengths.entry(limiter.series_name(resource)).or_default();
+            let length = lengths.entry(limiter.view().series_name(resource)).or_default();
             *length = length.saturating_add(jobs.count);
         }
         let mut lengths: Vec<(_, u64)> = lengths.into_iter().collect();
@@ -142,7 +142,7 @@ pub fn add_waiting<T>(
     for waiting in only_waiting.take(CONSUMERS_MAX.saturating_sub(users.len())) {
         let mut figures = ConsumerFigures {
             consumer: waiting.consumer.clone(),
-            budget: limiter.budget(name, &waiting.consumer).map(|budget| budget.name.clone()),
+            budget: limiter.view().budget(name, &waiting.consumer).map(|budget| budget.name.clone()),
             waiting: [0; 3],
             oldest_wait: None,
             uses: Vec::new(),

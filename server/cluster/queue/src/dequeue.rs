@@ -14,7 +14,7 @@ mod round;
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use tollgate_limiter::{CommandOutcome, Limiter, Passage, ResourceName};
+use tollgate_limiter::{CommandOutcome, DryRun, Limiter, Passage, ResourceName};
 
 use self::round::{AfterDenial, Round};
 use super::{Dequeued, QueueTime, WaiterId, WaitingQueue, arrival::Arrival, resource_queue::Candidate};
@@ -42,12 +42,12 @@ impl<C> WaitingQueue<C> {
     /// not counting duplicates with the same request id. A resource is skipped if `may_propose` returns false
     /// for it, because an earlier proposal is still in flight. If a resource is served despite such a
     /// proposal, `copy_with_proposals` must return a copy of the resource with that proposal applied.
-    pub fn dequeue(
+    pub fn dequeue<'l>(
         &mut self,
-        limiter: &Limiter,
+        limiter: &'l Limiter,
         now: QueueTime,
         may_propose: &dyn Fn(&ResourceName) -> bool,
-        copy_with_proposals: &dyn Fn(&ResourceName) -> Option<Limiter>,
+        copy_with_proposals: &dyn Fn(&ResourceName) -> Option<DryRun<'l>>,
         proposals_max: usize,
     ) -> Vec<Dequeued<C>> {
         self.now = now;
@@ -97,11 +97,11 @@ impl<C> WaitingQueue<C> {
 
     /// Calls `serve` for the resources with pending work (`ready`), in round-robin order after
     /// `last_stopped_at`, until the round is over. If any are left, returns the resource at which it stopped.
-    fn serve_ready(
+    fn serve_ready<'l>(
         &mut self,
         last_stopped_at: Option<ResourceName>,
-        round: &mut Round<C>,
-        mut serve: impl FnMut(&mut Self, &ResourceName, &mut Round<C>),
+        round: &mut Round<'l, C>,
+        mut serve: impl FnMut(&mut Self, &ResourceName, &mut Round<'l, C>),
     ) -> Option<ResourceName> {
         let last_stopped_at = last_stopped_at.as_ref();
         let later =
@@ -120,7 +120,12 @@ impl<C> WaitingQueue<C> {
 
     /// Checks which of a resource's waiting requests can be granted, and schedules when the resource is
     /// served next. Stops early if this round reaches its maximum number of checks or proposals.
-    fn serve(&mut self, resource: &ResourceName, mut dry_run: Option<Limiter>, round: &mut Round<C>) {
+    fn serve<'l>(
+        &mut self,
+        resource: &ResourceName,
+        mut dry_run: Option<DryRun<'l>>,
+        round: &mut Round<'l, C>,
+    ) {
         // Rebuild the flows if their criteria have changed, for example with a new definition.
         self.regroup(resource, round.limiter);
         let is_done = self.check_candidates(resource, &mut dry_run, round);
@@ -132,11 +137,11 @@ impl<C> WaitingQueue<C> {
 
     /// Runs a resource's pending checks, most urgent first. Returns false if the round reached its maximum
     /// before all checks were done.
-    fn check_candidates(
+    fn check_candidates<'l>(
         &mut self,
         resource: &ResourceName,
-        dry_run: &mut Option<Limiter>,
-        round: &mut Round<C>,
+        dry_run: &mut Option<DryRun<'l>>,
+        round: &mut Round<'l, C>,
     ) -> bool {
         while let Some(resource_queue) = self.resource_queues.get_mut(resource) {
             if round.is_over() && resource_queue.has_pending_checks() {
@@ -150,12 +155,12 @@ impl<C> WaitingQueue<C> {
 
     /// Checks one request against the limiter. Then proposes it, moves it to the line that blocks it, or ends
     /// its wait.
-    fn check_candidate(
+    fn check_candidate<'l>(
         &mut self,
         resource: &ResourceName,
         candidate: &Candidate,
-        dry_run: &mut Option<Limiter>,
-        round: &mut Round<C>,
+        dry_run: &mut Option<DryRun<'l>>,
+        round: &mut Round<'l, C>,
     ) {
         let id = candidate.arrival.id;
         let Some(resource_queue) = self.resource_queues.get_mut(resource) else { return };
@@ -169,24 +174,21 @@ impl<C> WaitingQueue<C> {
         let stamp = round.grant_time.stamp;
 
         // Another request with the same request id may have been granted while this request waited.
-        let is_repeated = round.limiter.is_repeated(stamp, acquire);
-        // Ask the real limiter about a repeated request, or a retry that waits for its earlier attempts. The
-        // dry-run copy records neither request ids nor attempts.
-        let can_use_dry_run = !is_repeated && !round.limiter.waits_for_tries(stamp, acquire);
-        let limiter = match dry_run.as_ref() {
-            Some(copy) if can_use_dry_run => copy,
-            _ => round.limiter,
+        let is_repeated = round.limiter.at(stamp).is_repeated(acquire);
+        let request = match dry_run.as_ref() {
+            Some(dry_run) => dry_run.request(stamp, acquire),
+            None => round.limiter.at(stamp).request(acquire),
         };
 
         let urgent = self.urgent_use.at(resource, round.limiter, stamp.cluster);
         // The outer `Err` is an error, and the inner `Err` is a denial. On success, `passages` lists the
         // lines whose capacity the request needs.
-        match limiter.preview(stamp, acquire, alternative, urgent) {
+        match request.preview(alternative, urgent) {
             Err(rejection) => self.end_without_permit(id, Err(rejection), round),
             // Deny the request now, or it would block the requests behind it until an operator raises the
             // limit.
             Ok(Err(denial)) if denial.never_fits() => self.deny(id, round),
-            Ok(Err(denial)) => match round.handle_denial(queued, &denial, limiter) {
+            Ok(Err(denial)) => match round.handle_denial(queued, &denial, request) {
                 AfterDenial::EndWait => {
                     self.end_without_permit(id, Ok(CommandOutcome::Denied(denial)), round)
                 }
@@ -215,12 +217,12 @@ impl<C> WaitingQueue<C> {
     }
 
     /// Proposes a request whose wait has ended, if only turns have kept it waiting.
-    fn skip_turn(
+    fn skip_turn<'l>(
         &mut self,
         id: WaiterId,
         resource: &ResourceName,
-        dry_run: &mut Option<Limiter>,
-        round: &mut Round<C>,
+        dry_run: &mut Option<DryRun<'l>>,
+        round: &mut Round<'l, C>,
     ) {
         let Some(queued) = self.waiters.get(&id) else { return };
         let Some(resource_queue) = self.resource_queues.get(resource) else { return };
@@ -228,15 +230,15 @@ impl<C> WaitingQueue<C> {
         round.advance_grant_time_to(round.now.monotonic);
         let own_resource = 0;
         let urgent = self.urgent_use.at(resource, round.limiter, round.now.stamp.cluster);
-        if !round.limiter.waits_for_tries(round.now.stamp, acquire)
+        let view = round.limiter.at(round.now.stamp);
+        let request = match dry_run.as_ref() {
+            Some(dry_run) => dry_run.as_new_request(round.now.stamp, acquire),
+            None => view.request(acquire),
+        };
+        if !view.waits_for_tries(acquire)
             && let Some(candidate) =
                 resource_queue.candidate(queued.flows[0], Arrival { at: queued.arrived_at, id })
-            && let Ok(Ok(passages)) = dry_run.as_ref().unwrap_or(round.limiter).preview(
-                round.now.stamp,
-                acquire,
-                own_resource,
-                urgent,
-            )
+            && let Ok(Ok(passages)) = request.preview(own_resource, urgent)
             && resource_queue.waits_only_for_turns(&candidate, &passages)
         {
             let grantable =
@@ -246,21 +248,20 @@ impl<C> WaitingQueue<C> {
     }
 
     /// Grants a request on the copy of the resource, so that later candidates see its cost, and proposes it.
-    fn dry_run_and_propose(
+    fn dry_run_and_propose<'l>(
         &mut self,
         grantable: Grantable,
-        dry_run: &mut Option<Limiter>,
-        round: &mut Round<C>,
+        dry_run: &mut Option<DryRun<'l>>,
+        round: &mut Round<'l, C>,
     ) {
         let Grantable { candidate, resource, alternative, .. } = grantable;
         let id = candidate.arrival.id;
         let Some(queued) = self.waiters.get(&id) else { return };
         let acquire = &queued.waiter.acquire;
         if dry_run.is_none() {
-            *dry_run = round.limiter.dry_run(resource);
+            *dry_run = DryRun::new(round.limiter, resource);
         }
-        let result =
-            dry_run.as_mut().map(|copy| copy.dry_run_acquire(round.grant_time.stamp, acquire, alternative));
+        let result = dry_run.as_mut().map(|copy| copy.acquire(round.grant_time.stamp, acquire, alternative));
         match result {
             // The trial grant on a copy of the resource failed, because a limit already has its maximum
             // number of counters (one per subject or key). The earlier preview does not detect this error.
@@ -292,7 +293,7 @@ impl<C> WaitingQueue<C> {
     fn propose(&mut self, grantable: Grantable, round: &mut Round<C>) {
         let Grantable { candidate, resource, alternative, passages } = grantable;
         if let Some(resource_queue) = self.resource_queues.get_mut(resource) {
-            let weight = round.limiter.weight(resource, &candidate.key.consumer);
+            let weight = round.limiter.view().weight(resource, &candidate.key.consumer);
             resource_queue.charge_grant(candidate, passages, weight);
         }
         round.count_proposal();

@@ -17,7 +17,7 @@ fn one_request_each(resources: usize, kind: &LimitKind) -> (Limiter, Vec<Waiter<
         let name = ResourceName::new(&format!("crm/{caller:05}")).unwrap();
         let limit = Limit::new(LimitName::new("calls").unwrap(), kind.clone());
         let create = Command::from(Resource::new(name.clone(), vec![limit]));
-        limiter.apply(Stamp::default(), &[create], &mut Vec::new());
+        limiter.apply(Stamp::default(), &[create]);
         let acquire = Arc::new(Acquire::new(name));
         let asks_again = false;
         let is_in_batch = false;
@@ -43,7 +43,7 @@ fn queue_of(waiters: Vec<Waiter<usize>>, limiter: &Limiter) -> WaitingQueue<usiz
 
 fn use_up(limiter: &mut Limiter, waiters: &[Waiter<usize>]) {
     let requests: Vec<_> = waiters.iter().map(|waiter| Command::Acquire(waiter.acquire.clone())).collect();
-    limiter.apply(Stamp::default(), &requests, &mut Vec::new());
+    limiter.apply(Stamp::default(), &requests);
 }
 
 fn once_a_day() -> LimitKind {
@@ -81,7 +81,7 @@ fn catching_up_looks_at_a_bounded_number_of_resources_and_continues_after_them()
     let mut queue = queue_of(waiters, &limiter);
 
     let last = ResourceName::new(&format!("crm/{:05}", RESOURCES_PER_ROUND + 9)).unwrap();
-    let only_last = |name: &ResourceName| if *name == last { limiter.dry_run(name) } else { None };
+    let only_last = |name: &ResourceName| if *name == last { DryRun::new(&limiter, name) } else { None };
     let since = QueueTime::default();
     let now = since.after(Nanos::from_millis(20));
     let grants = [(); 2].map(|()| queue.catch_up(&limiter, since, now, &only_last, GRANTS_PER_ROUND).len());

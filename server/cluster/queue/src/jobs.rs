@@ -172,7 +172,13 @@ impl<C> WaitingQueue<C> {
                 .is_some_and(|denial| denial.limit.is_none() || denial.limit.as_ref() == line.limit())
                 || self.resource_queues.get(resource).is_some_and(|queue| queue.is_contested(line))
         };
-        limiter.forecast(now.stamp, job.acquire, alternative, urgent, is_contested, (job.call_time)(resource))
+        limiter.at(now.stamp).forecast(
+            job.acquire,
+            alternative,
+            urgent,
+            is_contested,
+            (job.call_time)(resource),
+        )
     }
 
     /// The load of the waiting requests that are certain to go before a new request: those of its flow.

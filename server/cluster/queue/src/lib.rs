@@ -69,7 +69,7 @@
 //! and is then answered. Any other request that times out gets the limiter's current denial or, if there is
 //! room but other requests have precedence, [`DenialReason::OthersWait`](tollgate_limiter::DenialReason).
 //! Leaving the queue does not affect a consumer's fair share. A retry at a broken endpoint times out sooner
-//! ([`Limiter::wait_max`](tollgate_limiter::Limiter::wait_max)).
+//! ([`RequestView::wait_max`](tollgate_limiter::RequestView::wait_max)).
 //!
 //! **Jobs** wait in their own framework instead. The queue remembers their places, and tells each when to
 //! come back (`jobs.rs`).

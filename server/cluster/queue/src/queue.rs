@@ -178,10 +178,10 @@ impl<C> WaitingQueue<C> {
         self.urgent_use.observe(commands, limiter, now);
     }
 
-    /// Wakes the requests that wait for capacity which a command has freed. Call [`Limiter::freed_by`] before
-    /// applying the command, and pass its result to this method afterwards. Also regroups the waiting
-    /// requests, because the command may have reported a vendor's refusal that affects only some requests of
-    /// a group.
+    /// Wakes the requests that wait for capacity which a command has freed. Call
+    /// [`freed_by`](tollgate_limiter::View::freed_by) before applying the command, and pass its result to
+    /// this method afterwards. Also regroups the waiting requests, because the command may have reported a
+    /// vendor's refusal that affects only some requests of a group.
     pub fn on_capacity_freed(&mut self, freed: &Freed, limiter: &Limiter) {
         self.regroup(&freed.resource, limiter);
         self.wake_resource(&freed.resource, |resource_queue| resource_queue.wake(freed));
@@ -283,7 +283,7 @@ impl<C> WaitingQueue<C> {
     /// subjects. Takes time proportional to the number of waiters, once per change.
     pub(crate) fn regroup(&mut self, resource: &ResourceName, limiter: &Limiter) {
         // A deleted resource has no settings. Its waiters get the limiter's error at their next check.
-        let (queueing, grouping) = limiter.queueing(resource).unwrap_or_default();
+        let (queueing, grouping) = limiter.view().queueing(resource).unwrap_or_default();
         let Some(resource_queue) = self.resource_queues.get_mut(resource) else { return };
         resource_queue.set_time(self.now, queueing.ageing);
         if resource_queue.grouping == grouping {
@@ -315,7 +315,7 @@ impl<C> WaitingQueue<C> {
             None => waiter.acquire.resource.clone(),
         };
         // If the resource does not exist, the waiter gets the limiter's error at its first check.
-        let (queueing, grouping) = limiter.queueing(&resource).unwrap_or_default();
+        let (queueing, grouping) = limiter.view().queueing(&resource).unwrap_or_default();
         self.regroup(&resource, limiter);
         self.last_flow_id += 1;
         let id_if_new_flow = FlowId(self.last_flow_id);
@@ -356,7 +356,7 @@ impl<C> WaitingQueue<C> {
         let acquire = &waiter.acquire;
         for choice in acquire.choices().filter_map(|alternative| acquire.choice(alternative)) {
             let resource = &choice.resource;
-            let Some((queueing, _)) = limiter.queueing(resource) else { continue };
+            let Some((queueing, _)) = limiter.view().queueing(resource) else { continue };
             let Some(resource_queue) = self.resource_queues.get(resource) else { continue };
 
             let max = queueing.max_waiters;
@@ -376,7 +376,7 @@ impl<C> WaitingQueue<C> {
 impl<C> QueuedWaiter<C> {
     /// Whether the request skips its turn when its wait ends.
     pub fn may_skip_turn(&self, limiter: &Limiter) -> bool {
-        !self.waiter.asks_again && limiter.takes_turns(&self.waiter.acquire)
+        !self.waiter.asks_again && limiter.view().takes_turns(&self.waiter.acquire)
     }
 
     /// Returns the index of the choice at which the request is in `flow`.
@@ -393,6 +393,6 @@ pub(crate) fn flow_key(limiter: &Limiter, acquire: &Acquire, alternative: u32) -
         priority: acquire.priority,
         is_in_batch: false,
         consumer: acquire.consumer.clone(),
-        blocking_key: limiter.blocking_key(acquire, alternative),
+        blocking_key: limiter.view().blocking_key(acquire, alternative),
     }
 }

@@ -63,7 +63,7 @@ impl UrgentUse {
 
     /// The state of a resource at which this leader has granted nothing.
     fn unseen(&self, name: &ResourceName, limiter: &Limiter, now: ClusterTime) -> ResourceUse {
-        let period = limiter.period_of_used_windows(name);
+        let period = limiter.view().period_of_used_windows(name);
         ResourceUse {
             forgotten_at: Default::default(),
             assumed_until: period.map(|period| self.began_at.unwrap_or(now) + period).unwrap_or_default(),

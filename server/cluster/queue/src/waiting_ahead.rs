@@ -47,7 +47,7 @@ impl<C> WaitingQueue<C> {
         let Some(limit) = &denial.limit else { return Some(waiting) };
         let time_until_room = denial.retry_after.unwrap_or(Nanos::ZERO);
         let time_for_grants = shortest_max_wait.saturating_sub(time_until_room);
-        match limiter.most_granted_within(&choice.resource, limit, time_for_grants) {
+        match limiter.view().most_granted_within(&choice.resource, limit, time_for_grants) {
             // Count all requests for a concurrency limit, because its slots can be released at any time.
             None => Some(waiting),
             Some(_) if shortest_max_wait < time_until_room => Some(0),

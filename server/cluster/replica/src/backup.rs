@@ -82,7 +82,7 @@ impl StateCopy {
 
     /// Returns the access tokens as of the last applied log entry.
     pub fn tokens(&self) -> &Tokens {
-        self.machine.limiter().tokens()
+        self.machine.limiter().view().tokens()
     }
 
     /// Applies all remaining log entries, committed or not. A node without a quorum cannot know which entries
@@ -100,7 +100,7 @@ impl StateCopy {
                 let entry =
                     Entry::decode(&entry.data, LogVersion::LATEST).map_err(ExportError::Unreadable)?;
                 // Only the resulting state matters, so discard the outputs.
-                self.machine.apply(position, &entry, &mut Vec::new(), &mut Vec::new());
+                self.machine.apply(position, &entry, &mut Vec::new());
             } else {
                 self.machine.skip(position);
             }

@@ -9,7 +9,7 @@ use tollgate_history::{
     History, Tally,
     audit::{self, Action, Actor, Audit},
 };
-use tollgate_limiter::{CommandOutcome, CommandResult, Limiter, LogVersion, WallTime};
+use tollgate_limiter::{CommandOutcome, CommandResult, Events, Limiter, LogVersion, WallTime};
 use tollgate_monitor::{Replicated, WatchedProxies};
 
 use super::{
@@ -112,34 +112,32 @@ impl Machine {
         machine
     }
 
-    /// Applies a log entry. Appends the result of each command to `results`. If the entry registers members'
+    /// Applies a log entry, and returns what its commands have done. If the entry registers members'
     /// data directories, appends those results to `registered`.
     pub fn apply(
         &mut self,
         (index, term): (u64, u64),
         entry: &Entry,
-        results: &mut Vec<CommandResult>,
         registered: &mut Vec<Registered>,
-    ) {
+    ) -> Events {
         self.index = index;
         self.term = term;
         self.wall_at_most = entry.wall_at_most;
         self.limiter.raise_log_version(entry.log_version);
-        let first_new = results.len();
-        self.limiter.apply(entry.stamp, &entry.commands, results);
-        self.audit_commands(entry, &results[first_new..]);
+        let events = self.limiter.apply(entry.stamp, &entry.commands);
+        self.audit_commands(entry, &events.results);
 
         // Record no history under older log versions, whose nodes have none. All nodes must reach the same
         // state.
         if entry.log_version >= LogVersion::HISTORY {
             let now = self.limiter.now().cluster;
             let version = self.limiter.log_version();
-            let changes = self.limiter.call_changes();
-            self.history.record_calls(now, version, changes, |name| self.limiter.series_name(name));
+            let view = self.limiter.view();
+            self.history.record_calls(now, version, &events.calls, |name| view.series_name(name));
             self.history.record_queues(now, version, &entry.queues);
-            self.tally.sweep(now, |name| self.limiter.has_resource(name));
-            for change in self.limiter.call_changes() {
-                self.tally.record(now, change, self.limiter.series_name(&change.resource));
+            self.tally.sweep(now, |name| view.has_resource(name));
+            for change in &events.calls {
+                self.tally.record(now, change, view.series_name(&change.resource));
             }
         }
         for registration in &entry.registrations {
@@ -148,6 +146,12 @@ impl Machine {
         for record in &entry.records {
             self.apply_record(record);
         }
+        events
+    }
+
+    /// Takes back the events of an entry, so that the next entry reuses their memory.
+    pub fn recycle(&mut self, events: Events) {
+        self.limiter.recycle(events);
     }
 
     /// Adds the entry's successful administrative commands to the audit log.
@@ -376,7 +380,7 @@ impl Machine {
                 Arc::make_mut(&mut self.proxies).insert(id.clone(), proxy.clone());
             }
             Record::LostCalls(lost) => {
-                let series_name = self.limiter.series_name(&lost.resource);
+                let series_name = self.limiter.view().series_name(&lost.resource);
                 self.tally.record_lost(self.limiter.now().cluster, lost, series_name);
             }
             Record::ForgetProxy(id) => {

@@ -5,7 +5,7 @@
 //! original result of a retried release.
 
 use tollgate_control::Controller;
-use tollgate_limiter::{Command, CommandOutcome, CommandResult};
+use tollgate_limiter::{Command, CommandOutcome, CommandResult, Events};
 
 use crate::{Committed, Context, Ending, Refusal, Scheduler, requests::OpenAcquire};
 
@@ -16,12 +16,12 @@ impl<C> Scheduler<C> {
         &mut self,
         Committed(tickets): Committed,
         commands: Vec<Command>,
-        results: &mut Vec<CommandResult>,
+        events: &mut Events,
         context: Context<'_>,
     ) {
-        self.call_times.record(&commands, results, context.releases);
+        self.call_times.record(&commands, &events.results, context.releases);
         self.checks.on_batch_applied(self.requests.has_held());
-        for ((command, ticket), result) in commands.into_iter().zip(tickets).zip(results.drain(..)) {
+        for ((command, ticket), result) in commands.into_iter().zip(tickets).zip(events.results.drain(..)) {
             // The leader's own commands have no ticket.
             let Some(ticket) = ticket else { continue };
             // Box each result, because it is moved many times from here on.
@@ -39,7 +39,7 @@ impl<C> Scheduler<C> {
                 _ => self.requests.exit(ticket, Ending::Applied(result)),
             }
         }
-        self.run_controller(context);
+        self.run_controller(events, context);
     }
 
     /// Ends a permit request with the limiter's result. A denial also says how many requests wait ahead.
@@ -83,8 +83,8 @@ impl<C> Scheduler<C> {
 
     /// Shows the log entry that was just applied to the controller. Its restrictions go into the next batch,
     /// ahead of the requests that they may restrict.
-    fn run_controller(&mut self, context: Context<'_>) {
-        let restrictions = self.controller.observe(context.limiter);
+    fn run_controller(&mut self, events: &Events, context: Context<'_>) {
+        let restrictions = self.controller.observe(events, context.limiter);
         if restrictions.is_empty() {
             return;
         }

@@ -33,7 +33,7 @@ fn backup_of_an_old_cluster() -> Vec<u8> {
     let commands: Vec<Command> = names.map(|name| Resource::new(name, vec![limit.clone()]).into()).collect();
     let stamp = Stamp { cluster: ClusterTime(0) + Nanos::from_secs(365 * 86_400), wall: clock::wall() };
     let mut limiter = Limiter::new(LogVersion::LATEST);
-    limiter.apply(stamp, &commands, &mut Vec::new());
+    limiter.apply(stamp, &commands);
     limiter.back_up(backup::Source { cluster: "old".into(), entry: 1, ..Default::default() })
 }
 

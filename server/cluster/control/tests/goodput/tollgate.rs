@@ -150,20 +150,19 @@ impl Tollgate {
         if self.leader_changes_at.take_if(|time| *time <= now).is_some() {
             self.controller = Controller::default();
         }
-        let freed = self.limiter.freed_by(&command);
-        let mut results = Vec::new();
+        let freed = self.limiter.view().freed_by(&command);
         let commands = [command];
         self.queue.observe(&commands, &self.limiter, queue_time(now).stamp.cluster);
-        self.limiter.apply(queue_time(now).stamp, &commands, &mut results);
+        let mut events = self.limiter.apply(queue_time(now).stamp, &commands);
         self.queue.set_now(queue_time(now));
         if let Some(freed) = freed {
             self.queue.on_capacity_freed(&freed, &self.limiter);
         }
-        for restrict in self.controller.observe(&self.limiter) {
+        for restrict in self.controller.observe(&events, &self.limiter) {
             self.proposed_restrictions.push_back((now + LOG_DELAY, restrict));
             self.restrictions_written += 1;
         }
-        results.remove(0)
+        events.results.remove(0)
     }
 
     /// Releases the permit as the proxy would, and returns whether the retry budget allows another try.
@@ -210,7 +209,7 @@ impl Gateway for Tollgate {
         let call_id = (call.tries > 0).then_some(CallId(call.request.record));
         let acquire = Acquire { endpoint, call_id, priority: call.priority, ..Acquire::new(resource_name()) };
         let max_wait = nanos(call.started_at + CALL_WAIT_MAX - now);
-        let refusal = self.limiter.denial_or_error(queue_time(now).stamp, &acquire);
+        let refusal = self.limiter.at(queue_time(now).stamp).denial_or_error(&acquire);
         self.tries_by_worker.entry(call.worker).or_default().is_probe = self.method == "GET"
             && self.limiter.log_version() >= LogVersion::READS_PROBE_SOON
             && matches!(&refusal, Some(Ok(CommandOutcome::Denied(denial))) if matches!(denial.reason, DenialReason::CircuitOpen { .. }));

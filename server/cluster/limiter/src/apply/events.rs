@@ -2,13 +2,15 @@
 
 use crate::{
     limits::UncountedLimit,
-    model::{CallChange, CallEvent, CircuitChange, QuotaChange, ResourceName},
+    model::{CallChange, CallEvent, CircuitChange, CommandResult, QuotaChange, ResourceName},
     permits::ExpiredLease,
 };
 
 /// The events of one log entry, each kind in order.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Events {
+    /// The result of each command.
+    pub results: Vec<CommandResult>,
     /// The circuit breakers that the log entry opened or closed.
     pub circuit_changes: Vec<CircuitChange>,
     /// The log entry's changes to the statistics of vendor calls.
@@ -17,7 +19,7 @@ pub struct Events {
     /// to refill.
     pub quotas: Vec<QuotaChange>,
     /// The grants and the outcomes of calls, from which the leader's controller infers pauses and reduced
-    /// rates.
+    /// rates. Empty before [`LogVersion::CONTROLLER_RESTRICTS`](crate::LogVersion::CONTROLLER_RESTRICTS).
     pub call_events: Vec<CallEvent>,
     /// The limits that need a warning, because calls state no amount for their dimension, such as LLM tokens.
     pub uncounted: Vec<UncountedLimit>,
@@ -30,6 +32,7 @@ pub struct Events {
 impl Events {
     /// Clears the events for the next entry, keeping the allocations.
     pub(super) fn clear(&mut self) {
+        self.results.clear();
         self.circuit_changes.clear();
         self.calls.clear();
         self.quotas.clear();
@@ -41,6 +44,7 @@ impl Events {
 
     /// Adds the events of a change that was made on a copy, once that copy is stored.
     pub(crate) fn append(&mut self, mut later: Events) {
+        self.results.append(&mut later.results);
         self.circuit_changes.append(&mut later.circuit_changes);
         self.calls.append(&mut later.calls);
         self.quotas.append(&mut later.quotas);
@@ -50,17 +54,3 @@ impl Events {
         self.expired_leases.append(&mut later.expired_leases);
     }
 }
-
-impl Clone for Events {
-    fn clone(&self) -> Events {
-        Events::default()
-    }
-}
-
-impl PartialEq for Events {
-    fn eq(&self, _: &Events) -> bool {
-        true
-    }
-}
-
-impl Eq for Events {}

@@ -12,24 +12,25 @@ use crate::{
     catalog::{Catalog, READ_AHEAD, Resources},
     counter::WallStep,
     encoding::{Fields, array_length, stored_fields},
-    limits::{CounterBytes, UncountedLimit},
+    limits::CounterBytes,
     model::{
-        CallChange, CallEvent, CircuitChange, CircuitState, ClusterTime, Command, CommandOutcome,
-        CommandResult, LogVersion, PermitId, QuotaChange, RequestId, ResourceName, Stamp,
+        CircuitState, ClusterTime, Command, CommandOutcome, CommandResult, LogVersion, PermitId, RequestId,
+        ResourceName, Stamp,
     },
-    permits::{ExpiredLease, Permits},
+    permits::Permits,
     results::Results,
 };
 
-/// The limiter's state machine. Cloning is cheap because clones share unchanged memory, so a snapshot can be encoded
-/// in the background while grants continue.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The limiter's state machine. Cloning is cheap because clones share unchanged memory, so a snapshot can be
+/// encoded in the background while grants continue.
+#[derive(Clone, Debug, Default)]
 pub struct Limiter {
     /// The timestamp of the last applied log entry.
     pub(crate) now: Stamp,
     /// The latest step back of the wall time, which decides the window of counters that it has not seen.
     pub(crate) last_wall_step: Option<WallStep>,
-    /// Selects how commands behave where Tollgate versions differ, so that all nodes compute the same results.
+    /// Selects how commands behave where Tollgate versions differ, so that all nodes compute the same
+    /// results.
     pub(crate) log_version: LogVersion,
     /// A running hash of all results, which shows whether nodes have diverged.
     pub(crate) digest: u64,
@@ -40,7 +41,7 @@ pub struct Limiter {
     pub(crate) permits: Permits,
     pub(crate) results: Results,
     pub(crate) counter_bytes: CounterBytes,
-    /// The events of the last applied entry. They are not part of the state.
+    /// Collects the events while an entry is applied. It is empty at any other time.
     pub(crate) events: Events,
 }
 
@@ -57,6 +58,20 @@ stored_fields!(Limiter {
     results: Results,
     counter_bytes: CounterBytes,
 });
+
+/// Compares the state, which the events are no part of.
+impl PartialEq for Limiter {
+    fn eq(&self, other: &Limiter) -> bool {
+        (self.now, self.last_wall_step, self.log_version)
+            == (other.now, other.last_wall_step, other.log_version)
+            && (self.digest, self.circuits_opened) == (other.digest, other.circuits_opened)
+            && (&self.resources, &self.catalog, &self.permits)
+                == (&other.resources, &other.catalog, &other.permits)
+            && (&self.results, &self.counter_bytes) == (&other.results, &other.counter_bytes)
+    }
+}
+
+impl Eq for Limiter {}
 
 /// The number of fields that the snapshots of every release have.
 const REQUIRED_FIELDS: u64 = 8;
@@ -118,14 +133,14 @@ impl Limiter {
     }
 
     /// Applies one log entry: advances time to `stamp`, expires leases, and runs the commands in order.
-    /// Pushes one result per command to `answers`. The same entries in the same order produce the same
+    /// Returns their results, and what else has happened. The same entries in the same order produce the same
     /// results, state and digest on every node.
     ///
     /// Each entry cleans up a bounded number of expired leases. No decision depends on that cleanup.
-    pub fn apply(&mut self, stamp: Stamp, commands: &[Command], answers: &mut Vec<CommandResult>) {
+    pub fn apply(&mut self, stamp: Stamp, commands: &[Command]) -> Events {
         self.now = self.now.max(stamp);
         self.digest = digest::fold_stamp(self.digest, self.now);
-        self.events.clear();
+
         self.expire_permits();
         self.drop_expired_results();
         self.propagate_template_changes();
@@ -137,14 +152,21 @@ impl Limiter {
             let evicted = self.permits.table().evicted_after(chunk.len());
             self.resources.prefetch_for_eviction(evicted.map(|permit| &permit.resource));
             for command in chunk {
-                answers.push(self.apply_command(command));
-                let answer = answers.last().expect("it was pushed just now");
-                self.digest = digest::fold_answer(self.digest, answer);
+                let result = self.apply_command(command);
+                self.digest = digest::fold_answer(self.digest, &result);
+                self.events.results.push(result);
             }
         }
         let opened =
             self.events.circuit_changes.iter().filter(|change| change.circuit.state == CircuitState::Open);
         self.circuits_opened += opened.count() as u64;
+        std::mem::take(&mut self.events)
+    }
+
+    /// Takes back the events of an entry, so that the next entry reuses their memory.
+    pub fn recycle(&mut self, mut events: Events) {
+        events.clear();
+        self.events = events;
     }
 
     /// Prefetches the memory that the first [`READ_AHEAD`] commands will read, so that their cache misses
@@ -153,24 +175,6 @@ impl Limiter {
         let next = commands.take(READ_AHEAD);
         self.resources.prefetch(next.clone().filter_map(requested_resource));
         self.permits.request_ids().prefetch(next.filter_map(request_id));
-    }
-
-    /// Returns the denial or error for a permit request that would fail. Such a request changes no state, so
-    /// the leader can respond without writing to the Raft log. Returns `None` if the command must go through
-    /// the log.
-    ///
-    /// Never call this for a retried request, or before the leader has applied a log entry of its own term.
-    /// In both cases, an entry that is not applied yet could change the answer.
-    pub fn precheck(&self, stamp: Stamp, command: &Command) -> Option<CommandResult> {
-        let now = self.now.max(stamp);
-        match command {
-            // The range selects the resources to try: 0 is the request's own, and 1 its first alternative.
-            Command::Acquire(acquire) => self.precheck_acquire(acquire, acquire.choices(), now),
-            Command::AcquireFrom { acquire, alternative } => {
-                self.precheck_acquire(acquire, *alternative..=*alternative, now)
-            }
-            _ => None,
-        }
     }
 
     /// When a log entry is needed next, even without commands: to expire a lease, or to update or remove
@@ -187,27 +191,6 @@ impl Limiter {
     /// A running hash of all results so far. Nodes whose digests differ at the same entry have diverged.
     pub fn digest(&self) -> u64 {
         self.digest
-    }
-
-    /// The circuit breakers that the last log entry opened or closed, in order.
-    pub fn circuit_changes(&self) -> &[CircuitChange] {
-        &self.events.circuit_changes
-    }
-
-    /// The limits that need a warning after the last log entry: each counts a dimension, such as LLM tokens,
-    /// for which several calls in a row have stated no amount.
-    pub fn uncounted_limits(&self) -> &[UncountedLimit] {
-        &self.events.uncounted
-    }
-
-    /// The changes that the last log entry made to the statistics of vendor calls, in order.
-    pub fn call_changes(&self) -> &[CallChange] {
-        &self.events.calls
-    }
-
-    /// The last entry's changes to the consumers' use of quotas.
-    pub fn quota_changes(&self) -> &[QuotaChange] {
-        &self.events.quotas
     }
 
     /// The whole state, for a snapshot.
@@ -298,22 +281,6 @@ impl Limiter {
 
     pub(crate) fn log_point(&self) -> LogPoint {
         LogPoint { now: self.now, log_version: self.log_version, last_granted: self.permits.last_granted() }
-    }
-
-    /// The grants and the outcomes of calls in the last log entry, in order. Empty before
-    /// [`LogVersion::CONTROLLER_RESTRICTS`].
-    pub fn call_events(&self) -> &[CallEvent] {
-        &self.events.call_events
-    }
-
-    /// The leases that the last applied entry has expired.
-    pub fn expired_leases(&self) -> &[ExpiredLease] {
-        &self.events.expired_leases
-    }
-
-    /// The instances that the last log entry removed, or made follow a change of their template.
-    pub fn changed_instances(&self) -> &[ResourceName] {
-        &self.events.changed_instances
     }
 }
 

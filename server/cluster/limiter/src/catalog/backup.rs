@@ -1,4 +1,4 @@
-//! Writes the state into a [backup](crate::backup).
+//! Writes the state into a [backup].
 //!
 //! Permits, request ids and shared results are left out. A permit may be released and a result invalidated
 //! after the backup, and a restore must not bring them back.
@@ -10,11 +10,6 @@ use crate::{
 };
 
 impl Limiter {
-    /// Whether there are no resources and no tokens.
-    pub fn is_empty(&self) -> bool {
-        self.resources.len() == 0 && self.catalog.tokens.iter().next().is_none()
-    }
-
     /// Encodes this state as a backup file. Takes about as long as a snapshot.
     pub fn back_up(&self, source: Source) -> Vec<u8> {
         // Template changes reach their instances gradually, and the backup format cannot store a change in

@@ -6,15 +6,17 @@
 //! Updates and deletions name the generation to detect concurrent changes.
 //! A team may create only its share of the resources.
 
-use super::templates::instance::TemplateEvent;
+use super::TemplateEvent;
 use crate::{
     Limiter,
+    apply::LogPoint,
     collections::Shared,
     limits::{COUNTER_MEMORY_FULL, CounterMemory, Limits},
     model::{
         ClusterTime, CommandError, CommandOutcome, CommandResult, DeleteResource, Resource, ResourceName,
-        StoredResource, TokenId, TokenQuota, UpdateResource, Violation,
+        Stamp, StoredResource, TokenId, TokenQuota, UpdateResource, Violation,
     },
+    permits::Permits,
     resource::ResourceState,
 };
 
@@ -36,7 +38,7 @@ impl Limiter {
         let mut state = match existing.cloned().or_else(|| self.new_instance(name)) {
             Some(mut state) => {
                 state.leave_template();
-                state.take_over(resource.clone(), generation, &self.permits, self.log_version, self.now);
+                state.take_over(resource.clone(), generation, &self.permits, self.log_point());
                 state
             }
             None => ResourceState::new(Limits::new(resource.clone(), generation, self.now)),
@@ -75,9 +77,9 @@ impl Limiter {
         if name.is_template() {
             // Change a template in the same way as its instances will change, so that an unused instance
             // still equals a new one.
-            changed.take_over(resource, generation, &self.permits, self.log_version, self.now);
+            changed.take_over(resource, generation, &self.permits, self.log_point());
         } else {
-            changed.update(resource, generation, &self.permits, self.log_version, self.now);
+            changed.update(resource, generation, &self.permits, self.log_point());
         }
         self.check_memory_for_update(name, state, &changed)?;
         self.catalog.definitions_stored = generation;
@@ -115,13 +117,7 @@ impl Limiter {
         match successor {
             Some(template) => {
                 let mut instance = state.clone();
-                instance.join(
-                    template,
-                    self.catalog.definitions_stored,
-                    &self.permits,
-                    self.log_version,
-                    self.now,
-                );
+                instance.join(template, self.catalog.definitions_stored, &self.permits, self.log_point());
                 self.store_resource(instance);
             }
             None => self.remove_resource(name),
@@ -268,4 +264,32 @@ fn fail_on_violation(checked: Result<(), Vec<Violation>>) -> Result<(), CommandE
         return Err(CommandError::Invalid(first));
     }
     Ok(())
+}
+
+/// A new definition keeps the use of the limits, and the health drops what no longer applies.
+impl ResourceState {
+    /// Applies an operator's edit.
+    pub(super) fn update(&mut self, definition: Resource, generation: u64, permits: &Permits, at: LogPoint) {
+        self.redefine(permits, at.now, |limits| limits.update(definition, generation, at));
+    }
+
+    /// Moves to a definition that may have nothing in common with the old one, as that of another template.
+    pub(super) fn take_over(
+        &mut self,
+        definition: Resource,
+        generation: u64,
+        permits: &Permits,
+        at: LogPoint,
+    ) {
+        let has_permits = !self.permits.is_empty();
+        self.redefine(permits, at.now, |limits| limits.take_over(definition, generation, has_permits, at));
+    }
+
+    /// Lets `change` replace the definition of the limits, and makes the health follow.
+    pub(crate) fn redefine(&mut self, permits: &Permits, now: Stamp, change: impl FnOnce(&mut Limits)) {
+        let old = self.limits.written_definition().clone();
+        change(&mut self.limits);
+        let keys_in_use = || self.permits.keys_in_use(permits, now.cluster);
+        self.health.redefine(&old, self.limits.written_definition(), keys_in_use, now.cluster);
+    }
 }

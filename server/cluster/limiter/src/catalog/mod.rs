@@ -3,15 +3,13 @@
 //! * `definitions.rs` creates, changes and deletes resources, which `table.rs` stores by name.
 //! * `templates/` creates instances on demand, and removes idle ones.
 //! * `backup.rs` and `restore/` carry the state to another cluster.
-//! * `tokens.rs` and `teams.rs` have the access tokens.
+//! * `tokens.rs` has the access tokens and their teams.
 
 mod backup;
 mod definitions;
 mod prefetch;
-mod redefine;
 mod restore;
 mod table;
-mod teams;
 mod templates;
 #[cfg(test)]
 mod tests;
@@ -35,17 +33,17 @@ use crate::{
 /// The definitions' indexes, the templates, the access tokens and the restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Catalog {
-    /// The number of resource definitions ever stored, and of other changes of templates. Each definition takes
-    /// the next number as its generation (version number).
+    /// The number of resource definitions ever stored, and of other changes of templates. Each definition
+    /// takes the next number as its generation (version number).
     definitions_stored: u64,
     /// The resources that each team has created.
     created: TeamIndex<ResourceName>,
-    /// The names of all resources that were not created from a template, so that they can be listed without a full
-    /// scan.
+    /// The names of all resources that were not created from a template, so that they can be listed without a
+    /// full scan.
     defined: CowMap<ResourceName, ()>,
     templates: Templates,
     tokens: Tokens,
-    /// The last token that was created before [`LogVersion::TEAMS`], if there was one.
+    /// The last token that was created before `LogVersion::TEAMS`, if there was one.
     last_token_before_teams: Option<TokenId>,
     /// The restore in progress, or the last one that finished.
     restore: Option<Restore>,
@@ -62,6 +60,11 @@ stored_fields!(Catalog {
 impl Catalog {
     pub(crate) fn tokens(&self) -> &Tokens {
         &self.tokens
+    }
+
+    /// Whether there is a template or an instance.
+    pub(crate) fn has_templates(&self) -> bool {
+        !self.templates.are_unused()
     }
 
     /// The names of the resources that are not instances.

@@ -11,7 +11,7 @@ use std::{hint::black_box, mem::discriminant};
 
 use smallvec::SmallVec;
 
-use super::table::Resources;
+use super::Resources;
 use crate::{
     limits::Counters,
     model::{Label, ResourceName},

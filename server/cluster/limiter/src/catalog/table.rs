@@ -2,7 +2,7 @@
 //!
 //! With many resources, consecutive requests rarely use the same one, and a tree lookup by name would miss
 //! the CPU cache at every level. So states are stored in buckets by the hash of their name
-//! ([`crate::collections::linear_hashing`]). Iteration and encoding follow a separate sorted set of names, so
+//! (`collections/linear_hashing.rs`). Iteration and encoding follow a separate sorted set of names, so
 //! hashes never affect the output.
 //!
 //! Each bucket is sorted by hash and name. Even if an attacker makes all names fall into one bucket, a lookup
@@ -15,7 +15,7 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 use smallvec::SmallVec;
 use triomphe::Arc;
 
-use super::prefetch::READ_AHEAD;
+use super::READ_AHEAD;
 use crate::{
     collections::{CowMap, Shared, bucket_of},
     model::ResourceName,

@@ -1,9 +1,19 @@
 //! Creates and revokes access tokens. Permissions are checked before a command enters the log, so every
 //! logged command is already authorised.
+//!
+//! A team has no id type of its own: it is identified by the `TokenId` of its first token. If token 7 joins
+//! the team of token 3, both act as team 3, even after token 3 is revoked.
+//!
+//! Teams were introduced by the log version [`LogVersion::TEAMS`]. Permits granted before that upgrade belong
+//! to no team. Teams whose tokens predate it keep sharing their cached results, because one service may
+//! invalidate results that another service stores.
 
 use crate::{
     Limiter,
-    model::{CommandError, CommandOutcome, CommandResult, LogVersion, Nanos, Token, TokenId, TokenName},
+    model::{
+        Acquire, CoalesceKey, CommandError, CommandOutcome, CommandResult, LogVersion, Nanos, Token, TokenId,
+        TokenName,
+    },
 };
 
 impl Limiter {
@@ -45,8 +55,27 @@ impl Limiter {
 
     /// How much a team may use of a cluster-wide capacity, such as leases, whose total is `total`. A
     /// caller without a token may use all of it.
-    pub fn share(&self, team: Option<TokenId>, total: u64) -> u64 {
+    pub(crate) fn share(&self, team: Option<TokenId>, total: u64) -> u64 {
         team.and_then(|team| self.catalog.tokens.newest_of(team)).map_or(total, |token| token.share_of(total))
+    }
+
+    /// Returns the team if its cached call results are private. Returns `None` for teams created before
+    /// [`LogVersion::TEAMS`], which share results with each other and with callers without a token.
+    pub(crate) fn result_owner(&self, team: TokenId) -> Option<TokenId> {
+        // Token ids only grow, so a team is new if its id is above that of the last token from before the
+        // upgrade.
+        let is_created_after_upgrade = self.catalog.last_token_before_teams.is_none_or(|last| team > last);
+        (self.log_version >= LogVersion::TEAMS && is_created_after_upgrade).then_some(team)
+    }
+
+    /// The request's coalesce key, if it has one. If the team's
+    /// results are private, the key is prefixed with the team's id, so that it matches no other team's keys.
+    pub(crate) fn team_coalesce_key(&self, acquire: &Acquire) -> Option<CoalesceKey> {
+        let key = acquire.coalesce_key.as_ref()?;
+        match acquire.team.and_then(|team| self.result_owner(team)) {
+            Some(team) => Some(key.of_team(team)),
+            None => Some(key.clone()),
+        }
     }
 }
 
@@ -77,8 +106,8 @@ mod tests {
     fn a_token_name_can_be_reused_after_the_token_is_revoked_or_expires() {
         let mut limiter = Limiter::new(LogVersion::LATEST);
         let apply_at = |limiter: &mut Limiter, wall: i64, command: Command| {
-            let mut answers = vec![];
-            limiter.apply(Stamp { cluster: ClusterTime(0), wall: WallTime(wall) }, &[command], &mut answers);
+            let mut answers =
+                limiter.apply(Stamp { cluster: ClusterTime(0), wall: WallTime(wall) }, &[command]).results;
             answers.remove(0)
         };
         let expiry = 9;
@@ -97,7 +126,7 @@ mod tests {
             Ok(CommandOutcome::TokenCreated(TokenId(2)))
         );
         assert_eq!(apply_at(&mut limiter, expiry, revoke("sync")), Ok(CommandOutcome::TokenRevoked));
-        assert_eq!(limiter.tokens().count(), 0);
+        assert_eq!(limiter.view().tokens().count(), 0);
         assert_eq!(apply_at(&mut limiter, expiry, revoke("sync")), Err(CommandError::TokenNotFound));
         // Ids are never reused, so a new token does not inherit the permits of a revoked token.
         assert_eq!(

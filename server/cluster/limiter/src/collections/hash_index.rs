@@ -7,7 +7,7 @@
 
 use std::hint::black_box;
 
-use super::{cow_map::CowMap, linear_hashing::bucket_of};
+use super::{CowMap, bucket_of};
 use crate::{catalog::READ_AHEAD, model::PermitId};
 
 /// The average number of permits per bucket. It is half the capacity of a `CowMap` chunk.
@@ -69,7 +69,7 @@ impl HashIndex {
         let Some(bucket) = self.bucket_mut(hash) else { return };
         let was_there = bucket.remove(&(hash, permit)).is_some();
         // Free an empty bucket's memory: after a peak there may be thousands of them.
-        if bucket.len() == 0 {
+        if bucket.is_empty() {
             *bucket = Bucket::new();
         }
         self.len -= usize::from(was_there);
@@ -170,7 +170,7 @@ pub(super) mod tests {
                     prop_assert_eq!(index.all(hash), permits(&model, hash));
                 }
                 prop_assert_eq!(index.prefetch(hashes()), if index.buckets.is_empty() { 0 } else { READ_AHEAD });
-                let buckets = index.buckets.iter().filter(|bucket| bucket.len() > 0).count();
+                let buckets = index.buckets.iter().filter(|bucket| !bucket.is_empty()).count();
                 let mut pauses = 0;
                 index.drop_incrementally(&mut || pauses += 1);
                 prop_assert!(pauses >= buckets);

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
-use super::shared::Shared;
+use super::Shared;
 
 /// A value that usually equals its default, and is only allocated otherwise. It is copy-on-write like
 /// [`Shared`], and is encoded like a plain `T`.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::cow_map::CowMap;
+use super::CowMap;
 use crate::model::TokenId;
 
 /// For each team, the keys of its entries in a shared table, each with its weight: how much it counts against
@@ -43,7 +43,7 @@ impl<K: Ord + Clone> TeamIndex<K> {
         if let Some(weight) = entries.weights.remove(key) {
             entries.total_weight -= weight;
         }
-        if entries.weights.len() == 0 {
+        if entries.weights.is_empty() {
             self.teams.remove(&team);
         }
     }

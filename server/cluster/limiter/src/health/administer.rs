@@ -127,8 +127,9 @@ impl Health {
         }
     }
 
-    /// Ends the pauses of the key, or of the whole resource if `key` is empty, and forgets the vendor's responses
-    /// to all permits so far. With `all_keys`, the vendor's pauses and reduced rates end for every key.
+    /// Ends the pauses of the key, or of the whole resource if `key` is empty, and forgets the vendor's
+    /// responses to all permits so far. With `all_keys`, the vendor's pauses and reduced rates end for every
+    /// key.
     fn resume(
         &mut self,
         limits: &mut Limits,

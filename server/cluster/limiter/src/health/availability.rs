@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
-use super::gate::Gate;
+use super::Gate;
 use crate::{
     collections::StaticDefault,
     model::{ClusterTime, DenialReason, KeyState, KeyStatus, Label, Nanos, Pause, Resource, StoredResource},

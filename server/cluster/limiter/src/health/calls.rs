@@ -3,12 +3,7 @@
 //! A call must pass two gates: that of its API key, and that of the groups of calls that it belongs to. For
 //! example, a 429 for a search may shut the gate for all searches, while the key's gate stays open.
 
-use super::{
-    Health,
-    conditions::{GrantedCall, condition::Obstruction},
-    feedback::call_events,
-    gate::Gate,
-};
+use super::{Gate, GrantedCall, Health, conditions::condition::Obstruction, feedback::call_events};
 use crate::{
     apply::Events,
     call::{CallLabels, ReportedCall},
@@ -18,8 +13,8 @@ use crate::{
 };
 
 impl Health {
-    /// Whether the call may be made now, regardless of limits. If several causes block it, returns the one that
-    /// ends last.
+    /// Whether the call may be made now, regardless of limits. If several causes block it, returns the one
+    /// that ends last.
     pub(crate) fn gate(
         &self,
         definition: &Resource,
@@ -87,7 +82,8 @@ impl Health {
         self.conditions.extend_probe(definition, &permit.key, id, permit.granted_at, lease_end, now);
     }
 
-    /// Removes an unsent call from the measured throughput, and from any reduced rate that it counted against.
+    /// Removes an unsent call from the measured throughput, and from any reduced rate that it counted
+    /// against.
     pub(crate) fn on_unsent(&mut self, call: &ReportedCall, granted_at: ClusterTime, now: ClusterTime) {
         self.conditions.refund_unsent(call.key, call.cost, granted_at, now);
         if let Some(refused) = self.legacy_refused.get_mut() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Health, availability::Availability};
+use super::{Availability, Health};
 use crate::{
     collections::LazyDefault,
     model::{ClusterTime, Label, Nanos, Resource},
@@ -11,8 +11,8 @@ use crate::{
 const RESTORE_PAUSE_REASON: &str = "restored from a backup: later use is unknown";
 
 impl Health {
-    /// Drops what does not apply to the definition `new`. A disabled key that is removed stays disabled while it
-    /// is among the `keys_in_use`.
+    /// Drops what does not apply to the definition `new`. A disabled key that is removed stays disabled while
+    /// it is among the `keys_in_use`.
     pub(crate) fn redefine(
         &mut self,
         old: &Resource,
@@ -44,16 +44,16 @@ impl Health {
         self.availability = LazyDefault::new(availability);
     }
 
-    /// Resuming the template will no longer affect the resource, so an inherited pause is kept only if it has an
-    /// end time.
+    /// Resuming the template will no longer affect the resource, so an inherited pause is kept only if it has
+    /// an end time.
     pub(crate) fn leave_template(&mut self) {
         if let Some(availability) = self.availability.get_mut() {
             availability.drop_endless_template_pause();
         }
     }
 
-    /// Whether this instance has only the pauses and key states of its template, and all effects of the vendor's
-    /// responses have ended.
+    /// Whether this instance has only the pauses and key states of its template, and all effects of the
+    /// vendor's responses have ended.
     pub(crate) fn is_idle(&self, definition: &Resource, template: &Health, now: ClusterTime) -> bool {
         self.conditions.are_forgotten(definition, now)
             && self.legacy_refused.are_forgotten(definition.feedback.pace_recovery, now)
@@ -61,8 +61,8 @@ impl Health {
             && self.availability.in_force(now) == template.availability.of_instance().in_force(now)
     }
 
-    /// Adapts a restored resource to a cluster whose clock is `clock_lead` ahead of the backup's. Lets no call pass
-    /// for the time `closed_for`.
+    /// Adapts a restored resource to a cluster whose clock is `clock_lead` ahead of the backup's. Lets no
+    /// call pass for the time `closed_for`.
     pub(crate) fn on_restore(
         &mut self,
         clock_lead: Nanos,

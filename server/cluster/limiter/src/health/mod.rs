@@ -7,8 +7,8 @@
 //! * `conditions/`: for each key, its circuit breaker (`circuit/`) and the ramp after an outage (`pace.rs`).
 //! * `restrictions/`: pauses and reduced rates of groups of calls, such as one endpoint.
 //!
-//! The verbs are by caller: `calls.rs` for permits, `feedback/` for the outcomes of calls,
-//! `administer.rs` for operators, `lifecycle.rs` for the catalog, and `status.rs` and `waiting.rs` for queries.
+//! The verbs are by caller: `calls.rs` for permits, `feedback/` for the outcomes of calls, `administer.rs`
+//! for operators, `lifecycle.rs` for the catalog, and `status.rs` and `waiting.rs` for queries.
 
 mod administer;
 mod availability;

@@ -1,9 +1,9 @@
 //! A *pace* is a temporary rate limit that rises linearly to the full rate, and then ends.
 //!
 //! It has two uses. After a pause it is the *ramp*, which grants the waiting requests gradually instead of
-//! all at once. A ramp applies to a key, or to one limit that the vendor had blocked (`limits/vendor/reported.rs`).
-//! After the vendor has throttled calls, log versions before 6 also use a pace to slow down, which may stay
-//! flat before it rises (`replay/health/pace.rs`).
+//! all at once. A ramp applies to a key, or to one limit that the vendor had blocked
+//! (`limits/vendor/reported.rs`). After the vendor has throttled calls, log versions before 6 also use a pace
+//! to slow down, which may stay flat before it rises (`replay/health/pace.rs`).
 //!
 //! A rate that rises from r to f within D has allowed N(t) = t · (r + (f − r) · t / 2D) by the time t. A
 //! request is granted once N(t) covers all earlier grants, regardless of its own cost. So a large request is

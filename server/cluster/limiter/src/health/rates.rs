@@ -3,7 +3,7 @@
 //! Rates are in millionths of a cost unit per second, so a limit of 120 calls a minute has the rate
 //! 2,000,000.
 
-use super::pace::{MICROS, Pace};
+use super::{Pace, pace::MICROS};
 use crate::model::{
     ClusterTime, FeedbackRules, Label, Limit, LimitKind, LogVersion, NANOS_PER_SECOND, Nanos, Resource, Scope,
 };

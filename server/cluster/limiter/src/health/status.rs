@@ -4,7 +4,7 @@
 //! reduced rates), and `restrictions` (paused or slowed groups of calls, such as those that the controller on
 //! the Raft leader sets after failures). The empty key stands for the whole resource.
 
-use super::{Health, gate::Gate};
+use super::{Gate, Health};
 use crate::{
     call::CallLabels,
     limits::Limits,
@@ -15,7 +15,8 @@ use crate::{
 };
 
 impl Health {
-    /// The resource as the API shows it: its definition as written, with its current pauses and the vendor's health.
+    /// The resource as the API shows it: its definition as written, with its current pauses and the vendor's
+    /// health.
     pub(crate) fn describe(&self, limits: &Limits, now: ClusterTime) -> StoredResource {
         let definition = limits.definition();
         let mut stored = self.availability.describe(
@@ -78,8 +79,8 @@ impl Health {
         stopped
     }
 
-    /// The keys that the vendor has rejected, except for keys that an operator has taken out of use. A rejected
-    /// key is the only client error that opens a circuit breaker.
+    /// The keys that the vendor has rejected, except for keys that an operator has taken out of use. A
+    /// rejected key is the only client error that opens a circuit breaker.
     pub(crate) fn rejected_keys(
         &self,
         definition: &Resource,
@@ -102,8 +103,8 @@ impl Health {
         rejected
     }
 
-    /// How much longer all calls with this key are paused because of the vendor's responses. `None` if they are
-    /// not paused.
+    /// How much longer all calls with this key are paused because of the vendor's responses. `None` if they
+    /// are not paused.
     pub(crate) fn vendor_wait(&self, key: &Label, now: ClusterTime) -> Option<Nanos> {
         let paused = self.restrictions.pause_of_key(key, now).and_then(|pause| pause.left);
         self.availability.vendor_wait(key, now).max(paused)

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Health, gate::Gate};
+use super::{Gate, Health};
 use crate::{
     call::{CallLabels, candidates},
     model::{
@@ -22,8 +22,8 @@ impl Health {
         caller.scope_with_endpoint().groups(self.grouping())
     }
 
-    /// The call's groups whose requests compete for permits: at a reduced rate, or as a circuit breaker's test
-    /// calls.
+    /// The call's groups whose requests compete for permits: at a reduced rate, or as a circuit breaker's
+    /// test calls.
     pub(crate) fn rationed_groups(
         &self,
         definition: &Resource,
@@ -116,8 +116,8 @@ impl Health {
         candidates(definition, acquire).iter().map(circuit_of).collect::<Option<Vec<_>>>()?.pop()
     }
 
-    /// Whether the key's state and its pauses let calls pass. Unlike the other causes, these have a known end,
-    /// so an estimate can plan for them.
+    /// Whether the key's state and its pauses let calls pass. Unlike the other causes, these have a known
+    /// end, so an estimate can plan for them.
     pub(crate) fn availability(&self, key: &Label, now: ClusterTime) -> Gate {
         self.availability.gate(key, now)
     }

@@ -2,11 +2,8 @@
 //! them, so that the permit's release can correct the amounts and free the slots.
 
 use super::{
-    Limits,
-    arrival::widening,
-    budgets::{BudgetContext, debit::LimitCounter},
-    limit::{Counters, LimitState, counter_params_of},
-    request::Demand,
+    BudgetContext, Counters, Demand, LimitState, Limits, arrival::widening, budgets::debit::LimitCounter,
+    limit::counter_params_of,
 };
 use crate::{
     counter::{CounterParams, Debit, RateCounter, Slots, WallStep},
@@ -15,8 +12,8 @@ use crate::{
 };
 
 impl Limits {
-    /// Makes sure that each limit that counts per key, consumer or subject can store a counter for this request.
-    /// If a shadow limit cannot, the request is granted without being counted there.
+    /// Makes sure that each limit that counts per key, consumer or subject can store a counter for this
+    /// request. If a shadow limit cannot, the request is granted without being counted there.
     pub(crate) fn make_room_for_counters(
         &mut self,
         demands: &mut [Demand],

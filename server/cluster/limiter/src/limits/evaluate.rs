@@ -2,13 +2,7 @@
 //!
 //! `state.counter_params(..)` returns a limit's parameters.
 
-use super::{
-    Limits,
-    budgets::{BudgetContext, BudgetWait},
-    limit::{Counters, LimitState},
-    request::Demand,
-    vendor::probes,
-};
+use super::{BudgetContext, Counters, Demand, LimitState, Limits, budgets::BudgetWait, vendor::probes};
 use crate::{
     counter::{RateCounter, Slots},
     health::Gate,
@@ -27,9 +21,9 @@ const RETRY_ROUNDS_MAX: usize = 256;
 const NEVER: Nanos = Nanos::MAX;
 
 impl Limits {
-    /// Sets `fits` on each of `demands`, the amounts that the request needs from its limits. Returns a denial if
-    /// an enforced limit has no room, the consumer's budget is outside its scheduled hours, or `gate` says that
-    /// the call is blocked, as by a pause.
+    /// Sets `fits` on each of `demands`, the amounts that the request needs from its limits. Returns a denial
+    /// if an enforced limit has no room, the consumer's budget is outside its scheduled hours, or `gate` says
+    /// that the call is blocked, as by a pause.
     pub(crate) fn evaluate(
         &self,
         demands: &mut [Demand],
@@ -96,8 +90,8 @@ impl Limits {
     /// How long from `at` until one limit has room, if nothing else changes.
     pub(crate) fn time_until_room(&self, demand: &Demand, at: Stamp) -> Nanos {
         let params = self.counter_params(demand.limit);
-        // A limit that the vendor has reported as exhausted is first blocked, and then grants at a reduced rate.
-        // Wait for both.
+        // A limit that the vendor has reported as exhausted is first blocked, and then grants at a reduced
+        // rate. Wait for both.
         let vendor_wait = self.states[demand.limit].reported.wait(&demand.scope_value, at.cluster);
         let earliest = match &self.states[demand.limit].counters {
             Counters::Rate(counters) => match counters.get(&demand.scope_value) {

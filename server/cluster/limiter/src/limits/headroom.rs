@@ -6,7 +6,7 @@
 //! show them. Other limits are the same for all keys. If no such limit is enforced, the shadow limits decide,
 //! so that they see the keys that they would choose when enforced.
 
-use super::{Limits, request::Demand};
+use super::{Demand, Limits};
 use crate::model::{Limit, LogVersion, Scope, Stamp};
 
 /// The fraction of a limit that is available.

@@ -1,10 +1,6 @@
 //! Decides whether limits behave like new ones, so that an idle instance of a template can be removed.
 
-use super::{
-    Limits,
-    limit::{Counters, LimitState},
-    scoped::Scoped,
-};
+use super::{Counters, LimitState, Limits, Scoped};
 use crate::{
     counter::{CounterParams, RateCounter},
     model::{ClusterTime, Nanos, Stamp},

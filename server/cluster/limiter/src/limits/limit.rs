@@ -5,11 +5,10 @@
 use minicbor::{Decode, Encode};
 
 use super::{
-    Limits,
-    budgets::share::{ByConsumer, DividedLimit, Share, ShareId},
+    Limits, Scoped, Share,
+    budgets::share::{ByConsumer, DividedLimit, ShareId},
     reduced_slots::SlotReductions,
     replay::usable_slots::UsableSlots,
-    scoped::Scoped,
     vendor::{reported::VendorReported, use_by_others::UseByOthers},
 };
 use crate::{

@@ -34,7 +34,6 @@ mod shadow;
 mod slots;
 #[cfg(test)]
 mod tests;
-mod uncounted;
 mod unknown_amounts;
 mod unknown_use;
 mod vendor;
@@ -46,10 +45,10 @@ use smallvec::SmallVec;
 
 #[cfg(test)]
 pub(crate) use self::memory::weight::MAX_COUNTER_BYTES;
-pub use self::uncounted::UncountedLimit;
+pub use self::unknown_amounts::UncountedLimit;
 use self::{arrival::Arrivals, redefine::past_use::PastUse};
 pub(crate) use self::{
-    arrival::{lateness::WidenedTolerance, was_answered},
+    arrival::{was_answered, widening::WidenedTolerance},
     budgets::{
         BudgetContext, budget_of,
         claim::Claim,

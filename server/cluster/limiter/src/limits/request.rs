@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::{
-    budgets::BudgetContext,
+    BudgetContext,
     operations::{self, known},
 };
 use crate::{

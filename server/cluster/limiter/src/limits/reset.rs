@@ -1,10 +1,7 @@
 //! Makes rate limits unused again, as after buying more credits, or states their use. Resetting a
 //! concurrency limit frees the slots of calls that were given up.
 
-use super::{
-    Limits,
-    limit::{Counters, counter_params_of},
-};
+use super::{Counters, Limits, limit::counter_params_of};
 use crate::{
     Limiter,
     counter::RateCounter,

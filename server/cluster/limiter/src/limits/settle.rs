@@ -7,13 +7,10 @@
 //! A limit without a dimension counts the call's plain cost, which is 1 by default.
 
 use super::{
-    Limits,
-    budgets::{
-        BudgetContext,
-        debit::{LimitCounter, Settlement},
-    },
-    limit::{Counters, LimitState, counter_params_of},
-    request::{self, Demand, Demands},
+    BudgetContext, Counters, Demand, Demands, LimitState, Limits,
+    budgets::debit::{LimitCounter, Settlement},
+    limit::counter_params_of,
+    request,
 };
 use crate::{
     call::CallLabels,
@@ -55,7 +52,8 @@ impl<'a> VendorCosts<'a> {
 }
 
 impl Limits {
-    /// Corrects each debit of a permit that is released, and debits the dimensions that its request did not name.
+    /// Corrects each debit of a permit that is released, and debits the dimensions that its request did not
+    /// name.
     pub(crate) fn settle(
         &mut self,
         permit: &mut Permit,
@@ -102,8 +100,8 @@ impl Limits {
         }
     }
 
-    /// Corrects the debits of a call that is still running, such as a stream whose first event states its input
-    /// tokens.
+    /// Corrects the debits of a call that is still running, such as a stream whose first event states its
+    /// input tokens.
     pub(crate) fn settle_early(
         &mut self,
         debits: &mut [Debited],

@@ -4,8 +4,8 @@ use super::{Limits, operations, request};
 use crate::model::{Acquire, Grant, Limit, LimitUsage, LogVersion};
 
 impl Limits {
-    /// Counts the call at each shadow limit that applies. If such a limit would reject the request as invalid,
-    /// also says so in the grant.
+    /// Counts the call at each shadow limit that applies. If such a limit would reject the request as
+    /// invalid, also says so in the grant.
     pub(crate) fn count_in_shadow(&mut self, acquire: &Acquire, grant: &mut Grant, log_version: LogVersion) {
         let Limits { effective: definition, states, .. } = self;
         for (index, limit) in definition.limits.iter().enumerate().filter(|(_, limit)| limit.is_on_trial()) {

@@ -1,9 +1,6 @@
 //! Changes the slots that permits hold after their grant.
 
-use super::{
-    Limits,
-    limit::{Counters, LimitState},
-};
+use super::{Counters, LimitState, Limits};
 use crate::{
     counter::Slots,
     model::{ClusterTime, Concurrency, Nanos, PermitId},

@@ -10,11 +10,7 @@
 //!   needed if the worst case is unknown, or would use up the limit. In the example, the limit of 100 calls
 //!   needs a pause of about 10 s.
 
-use super::{
-    Limits,
-    limit::{Counters, counter_params_of},
-    scoped::Scoped,
-};
+use super::{Counters, Limits, Scoped, limit::counter_params_of};
 use crate::{
     counter::{RateCounter, Slots, counts_for, counts_since, most_within},
     model::{Label, Limit, Nanos, Resource, Scope, Stamp, WallTime},

@@ -1,10 +1,7 @@
-//! Sets the wall time back after the nodes' clocks were corrected, and tells the counters of calendar windows.
+//! Sets the wall time back after the nodes' clocks were corrected, and tells the counters of calendar
+//! windows.
 
-use super::{
-    Limits,
-    limit::{Counters, counter_params_of},
-    scoped::Scoped,
-};
+use super::{Counters, Limits, Scoped, limit::counter_params_of};
 use crate::{
     Limiter,
     counter::{CounterParams, RateCounter, WallStep},

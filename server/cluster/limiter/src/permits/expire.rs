@@ -4,7 +4,7 @@
 //! checked against their expiry time, whether or not they have been removed. So the cleanup can be bounded
 //! per entry, and may lag behind.
 
-use super::store::{MAX_SETTLEABLE_IN_ALL, record::Permit};
+use super::{Permit, store::MAX_SETTLEABLE_IN_ALL};
 use crate::{
     Limiter,
     model::{Label, Nanos, PermitId, ResourceName, TokenId},

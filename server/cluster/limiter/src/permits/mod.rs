@@ -2,8 +2,8 @@
 //!
 //! 1. `acquire/` decides a request, and grants it.
 //! 2. `renew.rs` extends a lease, and `silence.rs` handles a worker that sends no heartbeats.
-//! 3. `release.rs` ends a permit, and `report.rs` takes news about its call before or after that. Both pass the
-//!    outcome on through `outcome.rs`.
+//! 3. `release.rs` ends a permit, and `report.rs` takes news about its call before or after that. Both pass
+//!    the outcome on through `outcome.rs`.
 //! 4. `unanswered.rs` keeps the slots of a call that may still be running, and `expire.rs` cleans up.
 //!
 //! `store/` has the records of permits, the request ids and the durations of calls.
@@ -11,7 +11,6 @@
 mod acquire;
 mod expire;
 mod held_slots;
-mod open_calls;
 mod outcome;
 mod release;
 mod renew;
@@ -36,7 +35,7 @@ use self::store::{
 };
 pub(crate) use self::{
     acquire::{DebitPlan, Decision, choose_key, is_sooner, new_permit::NewPermit},
-    open_calls::OpenCalls,
+    outcome::OpenCalls,
     store::record::{Debited, Permit, PermitSlot},
 };
 use crate::{
@@ -54,7 +53,7 @@ pub(crate) struct Permits {
     /// The number of permits ever granted, which is also the last permit id.
     granted: u64,
     leases_expired: u64,
-    /// The last permit that was granted before [`LogVersion::TEAMS`] introduced teams, if there was one.
+    /// The last permit that was granted before `LogVersion::TEAMS` introduced teams, if there was one.
     last_before_teams: Option<PermitId>,
 }
 
@@ -154,12 +153,13 @@ pub(crate) struct ResourcePermits {
     leased: CowMap<PermitId, ()>,
     /// Permits without slots whose cost a release can still correct, each with the deadline for that.
     settleable: CowMap<PermitId, ClusterTime>,
-    /// The key, operation, consumer and subject of recently released permits. Kept only if the resource has keys.
+    /// The key, operation, consumer and subject of recently released permits. Kept only if the resource has
+    /// keys.
     released: LazyDefault<ReleasedCalls>,
     /// How long the calls with slots take.
     durations: LazyDefault<Durations>,
-    /// The permits whose call got no response and may still be running, so that their slots stay taken. Sorted by
-    /// call id.
+    /// The permits whose call got no response and may still be running, so that their slots stay taken.
+    /// Sorted by call id.
     unanswered: CowMap<(CallId, PermitId), ()>,
 }
 

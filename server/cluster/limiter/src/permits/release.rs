@@ -3,13 +3,9 @@
 //! may still be working on it.
 
 use super::{
-    outcome, replay, report,
+    Permit, PermitTable, RequestIds, outcome, replay, report,
     statistics::{debited_cost, released_call},
-    store::{
-        PermitTable,
-        record::{Permit, PermitSlots},
-        request_ids::RequestIds,
-    },
+    store::record::PermitSlots,
     unanswered::{self, KeptSlots},
 };
 use crate::{

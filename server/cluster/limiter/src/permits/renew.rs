@@ -1,7 +1,7 @@
 //! Renews a permit's lease. The lease limits how long the permit keeps its concurrency slots, so that the
 //! slots of a crashed worker become free again. A worker renews the lease while a long call runs.
 
-use super::store::record::Permit;
+use super::Permit;
 use crate::{
     Limiter,
     limits::{end_of_hold, request},

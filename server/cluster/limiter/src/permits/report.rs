@@ -8,10 +8,7 @@
 //! * *Recently released*: the resource still has the labels of its call, as a `ReleasedCall`.
 //! * *Forgotten*: only the report describes the call.
 
-use super::{
-    outcome,
-    store::{record::Permit, released::ReleasedCall},
-};
+use super::{Permit, ReleasedCall, outcome};
 use crate::{
     Limiter,
     call::{CallLabels, ReportedCall},
@@ -112,7 +109,7 @@ impl Limiter {
 
     /// Checks that a report names its key, which a resource with keys requires if the permit is no longer
     /// stored.
-    pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
+    pub(crate) fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
         let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
         if has_keys && report.key.is_empty() {
             return Err(CommandError::Invalid(Violation::new(

@@ -5,7 +5,7 @@
 //! These commands only reschedule the freeing of slots. The permit can be renewed and released until its
 //! lease ends, because its worker may only be busy.
 
-use super::{replay, store::PermitTable, unanswered::estimate_end};
+use super::{PermitTable, replay, unanswered::estimate_end};
 use crate::{
     Limiter,
     limits::LimitId,

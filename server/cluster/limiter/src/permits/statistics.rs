@@ -1,6 +1,6 @@
 //! Turns grants and releases into events for the statistics of calls and quotas.
 
-use super::{report::is_refused_or_failed, store::record::Permit};
+use super::{Permit, report::is_refused_or_failed};
 use crate::{
     apply::Events,
     call::CallLabels,

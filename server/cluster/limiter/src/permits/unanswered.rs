@@ -10,15 +10,7 @@
 //! run at the vendor together, so each needs its own slot. To keep one broken call from taking all slots, its
 //! next retry waits while it holds [`TRIES_MAX`] of them.
 
-use super::{
-    ResourcePermits,
-    expire::ExpiredLease,
-    replay,
-    store::{
-        PermitTable,
-        record::{Permit, PermitSlot},
-    },
-};
+use super::{ExpiredLease, Permit, PermitSlot, PermitTable, ResourcePermits, replay};
 use crate::{
     Limiter,
     call::CallLabels,

@@ -1,6 +1,6 @@
 //! Metrics of all resources. They are read from a copy on another thread, so they never delay a decision.
 
-use super::usage;
+use super::{View, usage};
 use crate::{
     Limiter,
     model::{
@@ -47,20 +47,20 @@ pub struct ResourceFigures {
     pub vendor_wait: Option<Nanos>,
 }
 
-impl Limiter {
+impl<'a> View<'a> {
     /// The name under which metrics and the history count a resource: the template's name for an instance, or
     /// else its own.
-    pub fn series_name<'a>(&'a self, name: &'a ResourceName) -> &'a ResourceName {
+    pub fn series_name(&self, name: &'a ResourceName) -> &'a ResourceName {
         self.template_of(name).unwrap_or(name)
     }
 
-    /// Takes a cheap copy of all resources, to be read as of `stamp`.
-    pub fn copy_resources(&self, stamp: Stamp) -> ResourcesCopy {
-        let mut limiter = Limiter::new(self.log_version);
-        limiter.now = self.now.max(stamp);
-        limiter.resources = self.resources.clone();
-        limiter.permits = self.permits.only_records();
-        limiter.catalog = self.catalog.only_templates();
+    /// Takes a cheap copy of all resources, to be read later.
+    pub fn copy_resources(&self) -> ResourcesCopy {
+        let mut limiter = Limiter::new(self.limiter.log_version);
+        limiter.now = self.now;
+        limiter.resources = self.limiter.resources.clone();
+        limiter.permits = self.limiter.permits.only_records();
+        limiter.catalog = self.limiter.catalog.only_templates();
         ResourcesCopy { limiter }
     }
 }
@@ -81,9 +81,9 @@ impl ResourcesCopy {
         Some(figures(&*self.limiter.up_to_date_state(name)?, self.limiter.now))
     }
 
-    /// See [`Limiter::series_name`].
+    /// See [`View::series_name`].
     pub fn series_name<'a>(&'a self, name: &'a ResourceName) -> &'a ResourceName {
-        self.limiter.series_name(name)
+        self.limiter.view().series_name(name)
     }
 
     /// The definition of a resource, or of an instance that exists.
@@ -100,14 +100,14 @@ impl ResourcesCopy {
         held.count() as u64
     }
 
-    /// The full usage of one resource, as [`Limiter::usage`] returns it.
+    /// The full usage of one resource, as [`View::usage`] returns it.
     pub fn usage(
         &self,
         name: &ResourceName,
         max_scope_values: usize,
         max_held: usize,
     ) -> Option<ResourceUsage> {
-        self.limiter.usage(self.limiter.now, name, None, max_scope_values, max_held)
+        self.limiter.view().usage(name, None, max_scope_values, max_held)
     }
 }
 

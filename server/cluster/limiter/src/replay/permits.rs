@@ -2,7 +2,7 @@
 //! without a response. A guess of `None` stands for the end of the lease.
 
 use super::{
-    store::{PermitTable, record::Permit},
+    Permit, PermitTable,
     unanswered::{end_by_recent_calls, end_of_longest_call, record_unanswered, shorten_keep_times},
 };
 use crate::{

@@ -15,8 +15,9 @@ use super::invalidations::PrefixHash;
 use crate::{
     Limiter,
     model::{
-        CacheQuery, CacheStatus, CoalesceKey, CoalesceKeys, CommandError, CommandOutcome, CommandResult,
-        InvalidateResults, LogVersion, ResourceName, Stamp, TokenId, WatchCache, WriteReport, WriteVersions,
+        CacheQuery, CacheStatus, ClusterTime, CoalesceKey, CoalesceKeys, CommandError, CommandOutcome,
+        CommandResult, InvalidateResults, LogVersion, ResourceName, TokenId, WatchCache, WriteReport,
+        WriteVersions,
     },
 };
 
@@ -137,9 +138,9 @@ impl Limiter {
 
     /// Reports which cached responses are still valid for the queried cache key. `None` if the resource does
     /// not exist.
-    pub fn cache_status(&self, stamp: Stamp, query: &CacheQuery) -> Option<CacheStatus> {
+    pub(crate) fn cache_status(&self, query: &CacheQuery, now: ClusterTime) -> Option<CacheStatus> {
         let resource = &query.resource;
-        let now = self.now.max(stamp).cluster;
+
         let has_results = !self.state_or_template(resource)?.coalesced.is_empty();
         let key = query.key.as_ref().map_or("", CoalesceKey::as_str);
         Some(CacheStatus {

@@ -24,7 +24,8 @@ use crate::{
     model::{ClusterTime, CommandOutcome, CommandResult, RefreshClaim, ResourceName},
 };
 
-/// The state of shared results that spans all resources. Each resource has its own results in a [`Coalesced`].
+/// The state of shared results that spans all resources. Each resource has its own results in a
+/// [`Coalesced`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Results {
     /// An index of the cached results by expiry time.
@@ -67,7 +68,8 @@ impl Results {
 }
 
 impl Limiter {
-    /// Decides whether a proxy may refresh an OAuth token. Each team may use only its share of the table of claims.
+    /// Decides whether a proxy may refresh an OAuth token. Each team may use only its share of the table of
+    /// claims.
     pub(crate) fn claim_refresh(&mut self, claim: &RefreshClaim) -> CommandResult {
         let max_for_team = self.share(claim.team, RefreshClaim::GRANTS_MAX);
         Ok(CommandOutcome::RefreshClaimed(self.results.refresh_claims.claim(

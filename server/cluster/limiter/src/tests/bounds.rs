@@ -93,14 +93,14 @@ fn the_oldest_permit_without_a_lease_is_evicted_when_the_cluster_stores_too_many
     assert!(all_granted(&fleet.acquire("c", 1)));
     assert!(all_granted(&fleet.acquire("a", 500)));
     assert!(all_granted(&fleet.acquire("b", 501)));
-    assert_eq!(fleet.limiter.totals().permits_live, 1_001);
+    assert_eq!(fleet.limiter.view().totals().permits_live, 1_001);
     // The 1,001st settleable permit has evicted permit 2, the first permit of `a`.
     assert_eq!(fleet.release(2), Err(CommandError::PermitEnded));
     assert_eq!(fleet.release(3), released());
     let settleable = |name| {
         let name = ResourceName::new(name).unwrap();
         let max_listed = 1;
-        fleet.limiter.usage(fleet.stamp, &name, None, max_listed, max_listed).unwrap().settleable_permits
+        fleet.limiter.at(fleet.stamp).usage(&name, None, max_listed, max_listed).unwrap().settleable_permits
     };
     assert_eq!(settleable("a"), 498);
     assert_eq!(settleable("b"), 501);
@@ -166,7 +166,7 @@ fn idle_counters_of_any_resource_are_dropped_when_counter_memory_is_full() {
     assert!(all_granted(&fleet.acquire("a", 305)));
     assert!(all_granted(&fleet.acquire("b", 200)));
     let full = MAX_COUNTER_BYTES..MAX_COUNTER_BYTES + 33_280;
-    assert!(full.contains(&fleet.limiter.totals().counter_bytes));
+    assert!(full.contains(&fleet.limiter.view().totals().counter_bytes));
     let refused = fleet.apply(&[acquire("b", "another")]);
     assert_eq!(refused, [Err(CommandError::TooManyCounters { max_bytes: MAX_COUNTER_BYTES })]);
     // Consumers that already have a counter are still granted permits.
@@ -177,7 +177,7 @@ fn idle_counters_of_any_resource_are_dropped_when_counter_memory_is_full() {
     fleet.stamp = fleet.stamp.after(Nanos::from_millis(200));
     let others: Vec<_> = (0..200).map(|number| acquire("b", &format!("other{number}"))).collect();
     assert!(all_granted(&fleet.apply(&others)));
-    assert!(fleet.limiter.totals().counter_bytes < MAX_COUNTER_BYTES);
+    assert!(fleet.limiter.view().totals().counter_bytes < MAX_COUNTER_BYTES);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn creating_or_updating_a_resource_fails_if_its_counters_would_exceed_the_memory
     let per_consumer = Scope::Consumer;
     let mut fleet = Fleet::with(&[("a", per_consumer, LimitKind::SlidingWindow(coarse))]);
     assert!(all_granted(&fleet.acquire("a", 1_000)));
-    let stored = fleet.limiter.resource(fleet.stamp, &ResourceName::new("a").unwrap()).unwrap();
+    let stored = fleet.limiter.at(fleet.stamp).resource(&ResourceName::new("a").unwrap()).unwrap();
     let mut finer = stored.resource.clone();
     finer.limits[0].kind = fine_window();
     let update = UpdateResource { resource: finer, generation: stored.generation, changes: String::new() };

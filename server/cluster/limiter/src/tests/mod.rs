@@ -30,8 +30,7 @@ pub(crate) fn apply_to_copy(
     commands: &[Command],
 ) -> (Limiter, Vec<CommandResult>) {
     let mut limiter = limiter.clone();
-    let mut results = Vec::new();
-    limiter.apply(stamp, commands, &mut results);
+    let results = limiter.apply(stamp, commands).results;
     (limiter, results)
 }
 
@@ -79,7 +78,7 @@ pub(crate) type UsageByCounter = BTreeMap<(LimitName, Label), CounterAmounts>;
 pub(crate) fn counter_usage(limiter: &Limiter, stamp: Stamp, name: &ResourceName) -> UsageByCounter {
     let mut by_counter = BTreeMap::new();
     let all_scope_values = None;
-    let Some(usage) = limiter.usage(stamp, name, all_scope_values, MAX_LISTED, MAX_LISTED) else {
+    let Some(usage) = limiter.at(stamp).usage(name, all_scope_values, MAX_LISTED, MAX_LISTED) else {
         return by_counter;
     };
     for limit in usage.limits {

@@ -22,8 +22,8 @@ proptest! {
         let mut restored_results = Vec::new();
         for (index, entry) in log.iter().enumerate() {
             stamp = stamp.after(entry.elapsed);
-            limiter.apply(stamp, &entry.commands, &mut results);
-            restored.apply(stamp, &entry.commands, &mut restored_results);
+            results.extend(limiter.apply(stamp, &entry.commands).results);
+            restored_results.extend(restored.apply(stamp, &entry.commands).results);
             prop_assert_eq!(&results, &restored_results);
             prop_assert_eq!(limiter.digest(), restored.digest());
             if index == snapshot_at {

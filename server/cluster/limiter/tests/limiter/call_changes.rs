@@ -35,9 +35,20 @@ fn only_consecutive_first_tries_with_the_same_labels_share_a_change() {
         request("mail", "import", "search", 10).into(),
     ];
     let mut limiter = Limiter::new(LogVersion::LATEST);
-    limiter.apply(Stamp::default(), &commands, &mut Vec::new());
+    let events = limiter.apply(Stamp::default(), &commands);
 
-    let calls_and_costs =
-        Vec::from_iter(limiter.call_changes().iter().map(|change| (change.calls, change.cost)));
+    let calls_and_costs = Vec::from_iter(events.calls.iter().map(|change| (change.calls, change.cost)));
     assert_eq!(calls_and_costs, [(2, 5), (0, 0), (1, 4), (1, 6), (1, 7), (1, 8), (1, 9), (1, 10)]);
+}
+
+#[test]
+fn recycled_events_do_not_appear_in_the_next_entry() {
+    let mut limiter = Limiter::new(LogVersion::LATEST);
+    let commands = [create("crm"), request("crm", "sync", "", 1).into()];
+    let first = limiter.apply(Stamp::default(), &commands);
+    assert_eq!((first.results.len(), first.calls.len(), first.call_events.len()), (2, 1, 1));
+
+    limiter.recycle(first);
+    let second = limiter.apply(Stamp::default(), &[]);
+    assert_eq!((second.results.len(), second.calls.len(), second.call_events.len()), (0, 0, 0));
 }

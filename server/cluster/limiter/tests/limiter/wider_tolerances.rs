@@ -40,8 +40,7 @@ fn vendor_accepts(kind: &LimitKind, arrivals: &[u64]) -> bool {
 }
 
 fn apply(limiter: &mut Limiter, now: Stamp, command: Command) -> CommandOutcome {
-    let mut results = Vec::new();
-    limiter.apply(now, &[command], &mut results);
+    let mut results = limiter.apply(now, &[command]).results;
     results.remove(0).expect("the command is valid")
 }
 

@@ -112,7 +112,7 @@ impl Monitor {
         now: Nanos,
     ) -> Result<Vec<ProxyRequest>, TooManyProxies> {
         let proxies = &mut self.term.proxies;
-        report.upstreams.retain(|upstream| state.limiter.has_resource(&upstream.resource));
+        report.upstreams.retain(|upstream| state.limiter.view().has_resource(&upstream.resource));
         for upstream in &mut report.upstreams {
             let lost_calls = upstream.lost_calls.drain(..);
             if can_write {
@@ -147,7 +147,7 @@ impl Monitor {
         proxies.restore_problems(state.proxies, now);
         proxies.sweep(state.proxies, now);
         let oldest = now.saturating_sub(STRANDED_LISTED_FOR);
-        proxies.unresolved.sweep(oldest, |name| state.limiter.has_resource(name));
+        proxies.unresolved.sweep(oldest, |name| state.limiter.view().has_resource(name));
     }
 
     /// Returns a report for each proxy that is running or has stopped reporting. Each report keeps only the
@@ -158,7 +158,7 @@ impl Monitor {
         now: Nanos,
         is_wanted: impl Fn(&ResourceName) -> bool,
     ) -> Vec<ProxyReport> {
-        let is_wanted = |name: &ResourceName| is_wanted(name) && state.limiter.has_resource(name);
+        let is_wanted = |name: &ResourceName| is_wanted(name) && state.limiter.view().has_resource(name);
         self.term.proxies.list(state.proxies, now, is_wanted)
     }
 }
@@ -176,7 +176,7 @@ impl Proxies {
     /// Keeps reported calls for the next log entry, as far as that has room for them.
     fn keep_lost_calls(&mut self, lost_calls: impl Iterator<Item = LostCalls>, limiter: &Limiter) {
         let room = LostCalls::PER_REPORT_MAX - self.unwritten_lost_calls.len();
-        let known = lost_calls.filter(|lost| limiter.has_resource(&lost.resource));
+        let known = lost_calls.filter(|lost| limiter.view().has_resource(&lost.resource));
         self.unwritten_lost_calls.extend(known.take(room));
     }
 

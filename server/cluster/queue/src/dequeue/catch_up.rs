@@ -4,25 +4,25 @@
 //! For example, a bucket that holds 1 permit and refills every millisecond allows 5 permits in 5 ms. If the
 //! leader writes a log entry only every 5 ms, granting as of the current time would yield just 1 permit.
 
-use tollgate_limiter::{ClusterTime, Limiter, ResourceName};
+use tollgate_limiter::{ClusterTime, DryRun, Limiter, ResourceName};
 
 use super::round::Round;
 use crate::{Dequeued, QueueTime, WaitingQueue};
 
 impl<C> WaitingQueue<C> {
     /// Returns backdated grants for requests that could have been granted between `since` and `now`, sorted
-    /// by time. Only resources whose bucket limits would otherwise [lose capacity](Limiter::loses_rate) are
-    /// considered.
+    /// by time. Only resources whose bucket limits would otherwise [lose
+    /// capacity](tollgate_limiter::View::loses_rate) are considered.
     ///
     /// `copy_with_proposals` must return a copy of a resource with its proposals in flight applied, or `None`
     /// if that state is unknown. Call this before [`dequeue`](Self::dequeue), which grants as of now
     /// and so can use only the capacity that the bucket has stored.
-    pub fn catch_up(
+    pub fn catch_up<'l>(
         &mut self,
-        limiter: &Limiter,
+        limiter: &'l Limiter,
         since: QueueTime,
         now: QueueTime,
-        copy_with_proposals: &dyn Fn(&ResourceName) -> Option<Limiter>,
+        copy_with_proposals: &dyn Fn(&ResourceName) -> Option<DryRun<'l>>,
         proposals_max: usize,
     ) -> Vec<Dequeued<C>> {
         self.now = now;
@@ -31,7 +31,7 @@ impl<C> WaitingQueue<C> {
         let mut round = Round::new(limiter, now, proposals_max);
         let last_caught_up = self.last_caught_up.take();
         self.last_caught_up = self.serve_ready(last_caught_up, &mut round, |queue, resource, round| {
-            if limiter.loses_rate(resource, elapsed)
+            if limiter.view().loses_rate(resource, elapsed)
                 && let Some(dry_run) = copy_with_proposals(resource)
             {
                 round.grant_time = since;

@@ -4,7 +4,7 @@
 //! A *round* is one pass over the queue. It collects the responses in `dequeued`, and may check only a
 //! bounded number of requests.
 
-use tollgate_limiter::{CommandOutcome, CommandResult, Denial, Limiter, Nanos, ResourceName, WaitLine};
+use tollgate_limiter::{CommandOutcome, CommandResult, Denial, DryRun, Nanos, ResourceName, WaitLine};
 
 use super::round::Round;
 use crate::{Dequeued, WaiterId, WaitingQueue};
@@ -18,11 +18,11 @@ const RETRY_AFTER_MIN: Nanos = Nanos::from_millis(1);
 impl<C> WaitingQueue<C> {
     /// Answers the requests that may wait no longer, once each of their resources has had its last chance to
     /// grant them.
-    pub(super) fn answer_last_chances(
+    pub(super) fn answer_last_chances<'l>(
         &mut self,
         resource: &ResourceName,
-        dry_run: &mut Option<Limiter>,
-        round: &mut Round<C>,
+        dry_run: &mut Option<DryRun<'l>>,
+        round: &mut Round<'l, C>,
     ) {
         while let Some(resource_queue) = self.resource_queues.get_mut(resource)
             && let Some(id) = resource_queue.last_chance.pop_first()
@@ -54,7 +54,7 @@ impl<C> WaitingQueue<C> {
             }
             if let Some(queued) = self.waiters.get(&id)
                 && queued.may_skip_turn(round.limiter)
-                && round.limiter.denial_or_error(round.now.stamp, &queued.waiter.acquire).is_none()
+                && round.limiter.at(round.now.stamp).denial_or_error(&queued.waiter.acquire).is_none()
                 && let resource = queued.waiter.acquire.resource.clone()
                 && let Some(resource_queue) = self.resource_queues.get_mut(&resource)
             {
@@ -80,7 +80,7 @@ impl<C> WaitingQueue<C> {
             return Ok(CommandOutcome::Denied(Denial::others_wait(None, RETRY_AFTER_MIN)));
         };
         let acquire = &queued.waiter.acquire;
-        if let Some(refusal) = round.limiter.denial_or_error(round.now.stamp, acquire) {
+        if let Some(refusal) = round.limiter.at(round.now.stamp).denial_or_error(acquire) {
             return refusal;
         }
 
@@ -96,7 +96,7 @@ impl<C> WaitingQueue<C> {
             let mut denial = Denial { alternative, ..others_wait(line, due_in) };
             // A probe may go now, but the request has spent its wait at the circuit.
             if !queued.waiter.max_wait.is_zero()
-                && let Some(reason) = round.limiter.open_circuit(round.now.stamp, &request)
+                && let Some(reason) = round.limiter.at(round.now.stamp).open_circuit(&request)
             {
                 denial = Denial { reason, limit: None, ..denial };
             }

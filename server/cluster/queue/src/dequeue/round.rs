@@ -4,7 +4,7 @@
 //! That time is normally the present. `catch_up` starts it in the past instead, for example 5 ms ago. If a
 //! request was blocked then for 1 ms more, the round advances by 1 ms and the request is checked again.
 
-use tollgate_limiter::{Denial, Limiter, Nanos, Obstacle};
+use tollgate_limiter::{Denial, Limiter, Nanos, Obstacle, RequestView};
 
 use crate::{Dequeued, QueueTime, queue::QueuedWaiter};
 
@@ -41,22 +41,17 @@ impl<'a, C> Round<'a, C> {
         Round { limiter, now, grant_time: now, proposals_left, checks_left: CHECKS_MAX, dequeued: Vec::new() }
     }
 
-    /// Chooses the next step for a request that `limiter` has denied as of `grant_time`. Counts the check
+    /// Chooses the next step for a `request` that was denied as of `grant_time`. Counts the check
     /// unless the wait ends.
-    ///
-    /// `limiter` is either `self.limiter` or the copy on which the queue tries out its grants.
     pub fn handle_denial(
         &mut self,
         queued: &QueuedWaiter<C>,
         denial: &Denial,
-        limiter: &Limiter,
+        request: RequestView,
     ) -> AfterDenial {
-        let acquire = &queued.waiter.acquire;
-        let stamp = self.grant_time.stamp;
-
         // The limiter shortens the wait of a retry at a failing vendor endpoint.
         let waited = queued.arrived_at.waited(self.now);
-        let wait_left = limiter.wait_max(stamp, acquire).map(|max| max.saturating_sub(waited));
+        let wait_left = request.wait_max().map(|max| max.saturating_sub(waited));
         if wait_left == Some(Nanos::ZERO) {
             return AfterDenial::EndWait;
         }
@@ -64,7 +59,7 @@ impl<'a, C> Round<'a, C> {
 
         // A backdated check may find an obstacle that has cleared since. Advance to the moment when it
         // cleared.
-        let Obstacle { line, frees_in } = limiter.obstacle(stamp, denial, acquire);
+        let Obstacle { line, frees_in } = request.obstacle(denial);
         let backdated_by = self.backdated_by();
         if let Some(frees_in) = frees_in
             && frees_in <= backdated_by

@@ -215,7 +215,7 @@ impl JobLines {
     fn has_room(&mut self, key: &GroupKey, team: Option<TokenId>, limiter: &Limiter) -> bool {
         let of_team = team.and_then(|team| self.count_by_team.get(&team));
         self.jobs.len() < MAX_JOBS
-            && of_team.is_none_or(|count| *count < limiter.share(team, MAX_JOBS as u64))
+            && of_team.is_none_or(|count| *count < limiter.view().share(team, MAX_JOBS as u64))
             && (self.group_count < MAX_GROUPS || self.group_mut(key).is_some())
     }
 
@@ -263,7 +263,7 @@ impl Level {
         competes: impl Fn(&Label) -> bool,
         limiter: &Limiter,
     ) -> Load {
-        let weight = |consumer| u64::from(limiter.weight(&key.resource, consumer));
+        let weight = |consumer| u64::from(limiter.view().weight(&key.resource, consumer));
         let others = self.groups.iter().filter(|(consumer, _)| **consumer != key.consumer);
         let mut shares = Load::default();
         for (consumer, group) in others.take(SAMPLED_CONSUMERS).filter(|(consumer, _)| competes(consumer)) {

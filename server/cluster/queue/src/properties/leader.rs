@@ -74,7 +74,7 @@ impl SimulatedLeader {
     /// Enables comparing the first resource's grants with the reference model. Events that the model does not
     /// support are then ignored.
     pub fn with_model(mut self) -> SimulatedLeader {
-        let stored = self.limiter.resource(self.now.stamp, &self.resources[0]).unwrap();
+        let stored = self.limiter.at(self.now.stamp).resource(&self.resources[0]).unwrap();
         self.model = Some(Model::new(&stored.resource));
         self
     }
@@ -188,7 +188,8 @@ impl SimulatedLeader {
         // Wait long enough for every limit to refill.
         self.advance_clock_to(self.now.monotonic + Nanos::from_secs(1_000));
         for resource in &self.resources {
-            let usage = self.limiter.usage(self.now.stamp, resource, None, LISTED_MAX, LISTED_MAX).unwrap();
+            let usage =
+                self.limiter.at(self.now.stamp).usage(resource, None, LISTED_MAX, LISTED_MAX).unwrap();
             assert!(
                 usage.limits.iter().flat_map(|limit| &limit.counters).all(|counter| counter.used == 0),
                 "{usage:?}"
@@ -228,7 +229,8 @@ impl SimulatedLeader {
             let queued = &self.queue.waiters[&candidate.arrival.id];
             let alternative = queued.alternative(candidate.flow).unwrap();
             let urgent = self.queue.urgent_use.at(resource, &self.limiter, self.now.stamp.cluster);
-            match self.limiter.preview(self.now.stamp, &queued.waiter.acquire, alternative, urgent) {
+            match self.limiter.at(self.now.stamp).request(&queued.waiter.acquire).preview(alternative, urgent)
+            {
                 // Another request was granted under its request id meanwhile.
                 Err(CommandError::RequestIdReused) => can_progress = true,
                 Err(rejection) => {
@@ -276,10 +278,10 @@ impl SimulatedLeader {
         let acquires = self.queue.waiters.values().map(|queued| &queued.waiter.acquire);
         let without_id =
             acquires.filter(|acquire| acquire.resource == *resource && acquire.request_id.is_none());
-        let mut dry_run = self.limiter.dry_run(resource).expect("the resource must exist");
+        let mut dry_run = DryRun::new(&self.limiter, resource).expect("the resource must exist");
         for acquire in without_id.filter(|acquire| acquire.coalesce_key.is_some()) {
             let own_resource = 0;
-            let answer = dry_run.dry_run_acquire(self.now.stamp, acquire, own_resource);
+            let answer = dry_run.acquire(self.now.stamp, acquire, own_resource);
             assert!(!matches!(answer, Ok(CommandOutcome::Shared(_))), "{acquire:?} has a result");
         }
     }
@@ -294,7 +296,7 @@ impl SimulatedLeader {
             acquire.alternatives.clear();
             acquire.coalesce_key = None;
             // The model has no turns.
-            if self.limiter.takes_turns(&acquire) {
+            if self.limiter.view().takes_turns(&acquire) {
                 acquire.priority = Priority::Medium;
             }
         }
@@ -302,8 +304,8 @@ impl SimulatedLeader {
         let caller = self.last_caller;
         let others_wait = acquire.resources().any(|resource| self.queue.has_waiters(resource));
         if !others_wait
-            && !self.limiter.takes_turns(&acquire)
-            && self.limiter.denial_or_error(self.now.stamp, &acquire).is_none()
+            && !self.limiter.view().takes_turns(&acquire)
+            && self.limiter.at(self.now.stamp).denial_or_error(&acquire).is_none()
         {
             let is_coalesced = acquire.coalesce_key.is_some();
             let answer = self.apply(Command::from(acquire));
@@ -345,7 +347,7 @@ impl SimulatedLeader {
     fn advance_clock_to(&mut self, until: Nanos) {
         let passed = Nanos(until.0.saturating_sub(self.now.monotonic.0));
         self.now = QueueTime { monotonic: self.now.monotonic + passed, stamp: self.now.stamp.after(passed) };
-        self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
+        self.limiter.apply(self.now.stamp, &[]);
     }
 
     /// Runs the queue until it has nothing more to do at the current time. Compares each run with the model,
@@ -413,11 +415,11 @@ impl SimulatedLeader {
             let since = self.now;
             self.now = since.after(step);
             let copy_with_proposals = |resource: &ResourceName| {
-                let mut dry_run = self.limiter.dry_run(resource)?;
+                let mut dry_run = DryRun::new(&self.limiter, resource)?;
                 for (stamp, acquire, alternative) in &proposals {
                     let acquire: &Arc<Acquire> = acquire;
                     if acquire.choice(*alternative)?.resource == *resource {
-                        let _ = dry_run.dry_run_acquire(*stamp, acquire, *alternative);
+                        let _ = dry_run.acquire(*stamp, acquire, *alternative);
                     }
                 }
                 Some(dry_run)
@@ -459,11 +461,11 @@ impl SimulatedLeader {
     }
 
     fn apply_at(&mut self, stamp: Stamp, command: Command) -> CommandResult {
-        let freed = self.limiter.freed_by(&command);
+        let freed = self.limiter.view().freed_by(&command);
         let mut answers = Vec::new();
         let commands = [command];
         self.queue.observe(&commands, &self.limiter, stamp.cluster);
-        self.limiter.apply(stamp, &commands, &mut answers);
+        answers.extend(self.limiter.apply(stamp, &commands).results);
         if let Some(freed) = freed {
             self.queue.on_capacity_freed(&freed, &self.limiter);
         }
@@ -473,7 +475,7 @@ impl SimulatedLeader {
     /// Raises each of the resource's limits by 1.
     fn raise_limits(&mut self, name: &ResourceName) {
         let StoredResource { mut resource, generation, .. } =
-            self.limiter.resource(self.now.stamp, name).unwrap();
+            self.limiter.at(self.now.stamp).resource(name).unwrap();
         for limit in &mut resource.limits {
             match &mut limit.kind {
                 LimitKind::TokenBucket(bucket) => bucket.capacity += 1,

@@ -106,8 +106,7 @@ impl Model {
                 (None, Some(next)) => next,
                 (None, None) => return granted,
             };
-            let mut results = Vec::new();
-            limiter.apply(now.stamp, &[Command::from(candidate.acquire.clone())], &mut results);
+            let results = limiter.apply(now.stamp, &[Command::from(candidate.acquire.clone())]).results;
             match results[0] {
                 Ok(CommandOutcome::Granted(_)) => {
                     self.charge_grant(&candidate, now);
@@ -125,7 +124,8 @@ impl Model {
     /// room for the next request.
     pub fn assert_wakes_in_time(&self, limiter: &Limiter, now: QueueTime, wake: Option<Nanos>) {
         let Some(next) = self.front_of_line(now) else { return };
-        if let Some(Ok(CommandOutcome::Denied(denial))) = limiter.denial_or_error(now.stamp, &next.acquire) {
+        if let Some(Ok(CommandOutcome::Denied(denial))) = limiter.at(now.stamp).denial_or_error(&next.acquire)
+        {
             let frees_at = now.monotonic + denial.retry_after.unwrap();
             assert!(wake.is_some_and(|wake| wake <= frees_at), "wake-up at {wake:?}, but room at {frees_at}");
         }

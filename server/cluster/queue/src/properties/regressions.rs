@@ -191,7 +191,7 @@ fn busy_resources_are_served_round_robin() {
     let start = QueueTime::default();
     for name in names {
         let kind = if name.starts_with("leaky") { leaky.clone() } else { bucket.clone() };
-        limiter.apply(start.stamp, &[Command::from(with_long_queue(name, kind))], &mut Vec::new());
+        limiter.apply(start.stamp, &[Command::from(with_long_queue(name, kind))]);
         for _ in 0..100 {
             let RequestBuilder(acquire) = request_from("sync").resource(name);
             let waiter = Waiter {
@@ -221,7 +221,7 @@ fn busy_resources_are_served_round_robin() {
             &limiter,
             start,
             now,
-            &|name| limiter.dry_run(name),
+            &|name| DryRun::new(&limiter, name),
             grants_per_run,
         )));
         let may_propose = |_: &ResourceName| true;

@@ -155,7 +155,7 @@ impl ScriptRunner {
             }
             "update" => {
                 let resource = parse_resource(args)?;
-                let current = self.limiter.resource(self.now.stamp, &resource.name);
+                let current = self.limiter.at(self.now.stamp).resource(&resource.name);
                 let generation = current.map_or(0, |stored| stored.generation);
                 let name = resource.name.clone();
                 self.apply_operator_command(
@@ -200,11 +200,11 @@ impl ScriptRunner {
     /// Applies a command to the limiter, and notifies the queue of any capacity that the command frees.
     /// The outer error is a fault of the script, and the inner one is the limiter's rejection.
     fn apply(&mut self, change: Command) -> Result<tollgate_limiter::CommandResult, Box<dyn Error>> {
-        let freed = self.limiter.freed_by(&change);
+        let freed = self.limiter.view().freed_by(&change);
         let mut results = Vec::new();
         let commands = [change];
         self.queue.observe(&commands, &self.limiter, self.now.stamp.cluster);
-        self.limiter.apply(self.now.stamp, &commands, &mut results);
+        results.extend(self.limiter.apply(self.now.stamp, &commands).results);
         if let Some(freed) = freed {
             self.queue.on_capacity_freed(&freed, &self.limiter);
         }
@@ -270,8 +270,8 @@ impl ScriptRunner {
         let name = waiter.caller.clone();
         let others_wait = acquire.resources().any(|resource| self.queue.has_waiters(resource));
         if !others_wait
-            && !self.limiter.takes_turns(&acquire)
-            && self.limiter.denial_or_error(self.now.stamp, &acquire).is_none()
+            && !self.limiter.view().takes_turns(&acquire)
+            && self.limiter.at(self.now.stamp).denial_or_error(&acquire).is_none()
         {
             let answer = self.apply(Command::Acquire(acquire))?;
             self.record_permit(&name, &answer);
@@ -322,7 +322,7 @@ impl ScriptRunner {
         let passed = Nanos(until.0.saturating_sub(self.now.monotonic.0));
         self.now = QueueTime { monotonic: self.now.monotonic + passed, stamp: self.now.stamp.after(passed) };
         // An entry without commands only advances the limiter's time.
-        self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
+        self.limiter.apply(self.now.stamp, &[]);
     }
 
     /// Moves the wall time forward, and also the cluster time unless `only_wall` is set. The monotonic clock
@@ -333,7 +333,7 @@ impl ScriptRunner {
         if only_wall {
             self.now.stamp.cluster = cluster;
         }
-        self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
+        self.limiter.apply(self.now.stamp, &[]);
         self.queue.set_now(self.now);
     }
 

@@ -51,7 +51,7 @@ impl Standalone {
         state.apply_whole_log().ok()?;
         Some(Standalone {
             members: Members::clone(state.machine.members()),
-            is_empty: state.machine.limiter().is_empty(),
+            is_empty: state.machine.limiter().view().is_empty(),
         })
     }
 }

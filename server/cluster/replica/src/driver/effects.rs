@@ -94,9 +94,11 @@ impl Effects {
             }
             Effect::Discard(caller) => drop(caller),
             Effect::Observe(observation) => self.observer.observe(observation, limiter),
-            Effect::CircuitChanged(change) => {
-                self.circuit_log.record(&change, limiter.template_of(&change.resource), clock::monotonic())
-            }
+            Effect::CircuitChanged(change) => self.circuit_log.record(
+                &change,
+                limiter.view().template_of(&change.resource),
+                clock::monotonic(),
+            ),
             Effect::Beat { index, digest, health } => self.peers.beat(index, digest, health),
             // The permit never reached its client, so ask the leader to free it.
             Effect::GiveBack(permit) => self.peers.give_back(permit),
@@ -133,7 +135,7 @@ impl Effects {
             status: &status,
             is_serving: replica.is_serving(),
             snapshot_index: replica.snapshot_index(),
-            totals: replica.machine().limiter().totals(),
+            totals: replica.machine().limiter().view().totals(),
         });
         self.circuit_log.summarise(clock::monotonic());
         self.snapshot_is_late.store(replica.snapshot_is_late(), Ordering::Relaxed);

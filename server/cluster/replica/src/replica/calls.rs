@@ -70,7 +70,7 @@ impl<C> Replica<C> {
             call => call,
         };
         match call {
-            Call::CountWork(work) if self.node.machine.limiter().has_resource(&work.resource) => {
+            Call::CountWork(work) if self.node.machine.limiter().view().has_resource(&work.resource) => {
                 self.node.observe(Observation::WorkReported(work));
                 self.node.reply(caller, Ok(Reply::WorkCounted));
             }

@@ -113,7 +113,7 @@ pub struct EstimateJob {
 impl EstimateJob {
     /// Computes how long the work would take under the limits. Takes up to some tens of milliseconds.
     pub fn run(&self) -> Reply {
-        Reply::Estimate(Box::new(self.limiter.estimate(self.stamp, &self.work, &self.ahead)))
+        Reply::Estimate(Box::new(self.limiter.at(self.stamp).estimate(&self.work, &self.ahead)))
     }
 }
 

@@ -67,8 +67,8 @@ impl<C> Replica<C> {
             is_joining: node.machine.is_joining(node.config.id),
             log_version: node.machine.log_version(),
             members: node.machine.members().clone(),
-            is_empty: node.machine.limiter().is_empty(),
-            tokens: node.machine.limiter().tokens().clone(),
+            is_empty: node.machine.limiter().view().is_empty(),
+            tokens: node.machine.limiter().view().tokens().clone(),
         }
     }
 

@@ -15,7 +15,7 @@ const SETTLE_MS: u64 = 3_000;
 /// The nodes whose state requires tokens, once the cluster has settled.
 fn closed_nodes(cluster: &mut Cluster) -> Vec<u64> {
     cluster.run_ms(SETTLE_MS);
-    (1..=3).filter(|id| cluster.replica(*id).machine().limiter().tokens().are_required()).collect()
+    (1..=3).filter(|id| cluster.replica(*id).machine().limiter().view().tokens().are_required()).collect()
 }
 
 fn open(cluster: &mut Cluster) -> Result<(), ReplicaError> {
@@ -35,7 +35,10 @@ fn a_cluster_closes_with_its_last_member_and_stays_closed_until_it_is_opened() {
         cluster.restart_requiring_tokens(3, true);
         assert_eq!(closed_nodes(&mut cluster), [1, 2, 3], "seed {seed}");
         let restored = Machine::decode(&cluster.replica(1).machine().encode()).unwrap();
-        assert!(restored.limiter().tokens().are_required(), "a snapshot without tokens keeps the fact");
+        assert!(
+            restored.limiter().view().tokens().are_required(),
+            "a snapshot without tokens keeps the fact"
+        );
 
         // Neither a member that requires tokens nor a silent member lets the cluster open.
         cluster.crash(3);

@@ -279,7 +279,7 @@ fn an_expired_lease_frees_its_slot_without_a_release() {
     assert_eq!(cluster.held_permits().len(), 1);
     cluster.run_ms(1_500);
     let leader = cluster.wait_for_leader();
-    assert_eq!(cluster.replica(leader).machine().limiter().totals().leases_expired, 1);
+    assert_eq!(cluster.replica(leader).machine().limiter().view().totals().leases_expired, 1);
     cluster.acquire_permit();
 }
 

@@ -110,7 +110,7 @@ fn advance_time(cluster: &Cluster, before: &Machine) -> Limiter {
     let mut limiter = before.limiter().clone();
     for entry in cluster.entries_after(before.index()) {
         assert_eq!(entry.commands, 0, "the log contains a command that no client sent");
-        limiter.apply(entry.stamp, &[], &mut Vec::new());
+        limiter.apply(entry.stamp, &[]);
     }
     limiter
 }

@@ -47,7 +47,7 @@ fn wait_for_grant_ms(cluster: &mut Cluster, call: CallNumber) -> u64 {
 
 /// The version of the resource's definition, which an update or a deletion must name.
 fn current_generation(cluster: &Cluster, leader: NodeId) -> u64 {
-    cluster.replica(leader).machine().limiter().queueing(&resource_name()).unwrap().1.generation
+    cluster.replica(leader).machine().limiter().view().queueing(&resource_name()).unwrap().1.generation
 }
 
 /// A resource with a token bucket that gains one token in each `period`.

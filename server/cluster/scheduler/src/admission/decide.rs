@@ -22,8 +22,8 @@ impl<C> Scheduler<C> {
         let Some(open) = self.requests.unless_cancelled(open) else { return };
         let request = &self.requests[&open.ticket];
         let others_wait = open.acquire.resources().any(|resource| self.queue().has_waiters(resource));
-        if let Some(missing_instance_index) = context.limiter.missing_instance(&open.acquire) {
-            match context.limiter.denial_or_error(context.now.stamp, &open.acquire) {
+        if let Some(missing_instance_index) = context.limiter.view().missing_instance(&open.acquire) {
+            match context.limiter.at(context.now.stamp).denial_or_error(&open.acquire) {
                 Some(result) if !request.is_retry => self.answer(open, Box::new(result), context),
                 // If others wait for one of its resources, the request may use only the new instance, and so
                 // overtakes nobody.
@@ -67,7 +67,7 @@ impl<C> Scheduler<C> {
         let refusal = if batch.is_known_to_have_room(&open.acquire) {
             None
         } else {
-            limiter.denial_or_error(now.stamp, &open.acquire)
+            limiter.at(now.stamp).denial_or_error(&open.acquire)
         };
         match refusal {
             Some(Ok(CommandOutcome::Denied(_))) if request.has_wait_left(now.monotonic) => {
@@ -75,7 +75,7 @@ impl<C> Scheduler<C> {
             }
             Some(result) => self.answer(open, Box::new(result), context),
             None if others_wait => self.send_to_wait(open, context),
-            None if request.may_wait() && limiter.takes_turns(&open.acquire) => {
+            None if request.may_wait() && limiter.view().takes_turns(&open.acquire) => {
                 self.send_to_wait(open, context)
             }
             None => {
@@ -101,14 +101,15 @@ impl<C> Scheduler<C> {
         let Context { limiter, now, .. } = context;
         let has_wait_left = self.requests[&open.ticket].has_wait_left(now.monotonic);
         let own_resource_index = 0;
-        match limiter.preview(now.stamp, &open.acquire, own_resource_index, UrgentTraffic::Absent) {
+        match limiter.at(now.stamp).request(&open.acquire).preview(own_resource_index, UrgentTraffic::Absent)
+        {
             // The request would debit no limit, for example because its earlier attempt was already granted.
             // It takes nothing from the waiting requests, so it can skip the queue.
             Ok(Ok(debits)) if debits.is_empty() => self.propose(open, batch),
             // None of the request's resources has room, and the retry has no time left to wait. Propose it
             // instead of denying it here, because this node may be deposed, and a newer leader may have
             // granted an earlier attempt.
-            _ if !has_wait_left && limiter.denial_or_error(now.stamp, &open.acquire).is_some() => {
+            _ if !has_wait_left && limiter.at(now.stamp).denial_or_error(&open.acquire).is_some() => {
                 self.propose(open, batch)
             }
             _ => self.send_to_wait(open, context),

@@ -37,7 +37,7 @@ impl<C> Scheduler<C> {
     /// Queues a client's command for the next batch.
     pub fn submit(&mut self, submission: Submission<C>, context: Context<'_>) {
         let Submission { number, caller, command, attempt, wait, session, token, actor } = submission;
-        let team = token.map(|id| context.limiter.tokens().team(id));
+        let team = token.map(|id| context.limiter.view().tokens().team(id));
         let worker = session.map(|session| Worker { team, session });
         let request = Request {
             token,
@@ -69,8 +69,8 @@ impl<C> Scheduler<C> {
     /// Fails if the token's team already fills its share of the waiting queue. Check this before you submit a
     /// request that may wait.
     pub fn check_share_of_queue(&self, token: TokenId, limiter: &Limiter) -> Result<(), QueueFull> {
-        let team = limiter.tokens().team(token);
-        let max = limiter.share(Some(team), MAX_WAITERS as u64);
+        let team = limiter.view().tokens().team(token);
+        let max = limiter.view().share(Some(team), MAX_WAITERS as u64);
         if self.requests.count_of_team(team) >= max {
             return Err(QueueFull { queue: FullQueue::Token, max });
         }

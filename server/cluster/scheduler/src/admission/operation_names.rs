@@ -107,8 +107,9 @@ impl<'a> OperationNames<'a> {
     /// Gives the request and its alternatives the default labels of their vendors.
     fn apply_default_labels(&self, acquire: &mut Arc<Acquire>) {
         for choice in acquire.choices() {
-            let found =
-                acquire.choice(choice).and_then(|call| self.limiter.default_labels(self.defaults, &call));
+            let found = acquire
+                .choice(choice)
+                .and_then(|call| self.limiter.view().default_labels(self.defaults, &call));
             let Some(DefaultLabels { operation, subject }) = found.cloned() else { continue };
             let acquire = Arc::make_mut(acquire);
             match choice.checked_sub(1) {
@@ -125,9 +126,9 @@ impl<'a> OperationNames<'a> {
     /// Compares `operation` with the resource's definition. Notes a misspelt or unknown operation.
     fn correct(&mut self, resource: &ResourceName, operation: &Label) -> Corrections {
         let mut corrections = Corrections::default();
-        let mut spelling = self.limiter.spelling(resource, operation);
+        let mut spelling = self.limiter.view().spelling(resource, operation);
         if let Spelling::Corrected(corrected) = spelling {
-            spelling = self.limiter.spelling(resource, &corrected);
+            spelling = self.limiter.view().spelling(resource, &corrected);
             corrections.in_defined_case = Some(corrected);
         }
         let meant = match spelling {

@@ -96,7 +96,7 @@ fn will_wait(
     if !acquire.resources().any(|resource| queue.has_waiters(resource)) {
         return false;
     }
-    match context.limiter.denial_or_error(context.now.stamp, acquire) {
+    match context.limiter.at(context.now.stamp).denial_or_error(acquire) {
         // There is room, but the request must not overtake the waiting requests.
         None => true,
         Some(Ok(CommandOutcome::Denied(_))) => request.has_wait_left(context.now.monotonic),

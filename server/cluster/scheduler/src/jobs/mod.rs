@@ -3,7 +3,7 @@
 
 mod call_times;
 
-use tollgate_limiter::{Command, CommandOutcome, CommandResult, Limiter, Nanos};
+use tollgate_limiter::{Command, CommandOutcome, CommandResult, Events, Nanos};
 use tollgate_queue::JobRequest;
 
 pub use self::call_times::CallTimes;
@@ -17,19 +17,14 @@ impl<C> Scheduler<C> {
     }
 
     /// Drops the jobs' forecasts at the resources that an operator has changed with these applied commands.
-    pub(crate) fn drop_outdated_job_forecasts(
-        &mut self,
-        commands: &[Command],
-        results: &[CommandResult],
-        limiter: &Limiter,
-    ) {
+    pub(crate) fn drop_outdated_job_forecasts(&mut self, commands: &[Command], events: &Events) {
         let queue = &mut self.requests.waiting;
         if !queue.has_jobs() {
             return;
         }
-        let accepted = commands.iter().zip(results).filter(|(_, result)| result.is_ok());
+        let accepted = commands.iter().zip(&events.results).filter(|(_, result)| result.is_ok());
         let administered = accepted.filter_map(|(command, _)| command.administered_resource());
-        for resource in administered.chain(limiter.changed_instances()) {
+        for resource in administered.chain(&events.changed_instances) {
             queue.drop_job_forecasts(resource);
         }
     }

@@ -66,7 +66,7 @@ impl<C> Scheduler<C> {
         permits: &[PermitId],
         context: Context<'_>,
     ) {
-        let team = token.map(|id| context.limiter.tokens().team(id));
+        let team = token.map(|id| context.limiter.view().tokens().team(id));
         self.hear_from(&Worker { team, session }, permits, context);
     }
 
@@ -149,7 +149,8 @@ impl<C> Scheduler<C> {
         self.requests[&open.ticket].count_wait(context.now.monotonic);
         // If no limit refuses the request, deny it as if other requests had been ahead of it.
         let passed_over = Ok(CommandOutcome::Denied(Denial::others_wait(None, CHECK_INTERVAL)));
-        let result = context.limiter.denial_or_error(context.now.stamp, &open.acquire).unwrap_or(passed_over);
+        let result =
+            context.limiter.at(context.now.stamp).denial_or_error(&open.acquire).unwrap_or(passed_over);
         self.answer(open, Box::new(result), context);
     }
 }
@@ -170,11 +171,11 @@ impl Sessions {
         limiter: &Limiter,
         now: Nanos,
     ) -> Option<Command> {
-        if !limiter.follows_session(grant.permit, worker.team, &worker.session) {
+        if !limiter.view().follows_session(grant.permit, worker.team, &worker.session) {
             return None;
         }
         if grant.use_within.is_none() {
-            grant.use_within = limiter.time_to_send(grant.permit);
+            grant.use_within = limiter.view().time_to_send(grant.permit);
         }
         let is_new_to_session = self.get_or_create(worker, now).add_grant(grant, now);
         // A retry gets the permit of its earlier attempt, whose slots may already be scheduled to be freed.

@@ -67,5 +67,5 @@ impl Session {
 }
 
 fn follows(worker: &Worker, permit: PermitId, limiter: &Limiter) -> bool {
-    limiter.follows_session(permit, worker.team, &worker.session)
+    limiter.view().follows_session(permit, worker.team, &worker.session)
 }

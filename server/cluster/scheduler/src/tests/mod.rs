@@ -132,12 +132,11 @@ impl Leader {
             let (commands, tickets) = scheduler.take_committed();
             let freed = scheduler.before_apply(&commands, stamp, &node.limiter);
             let holders = ReleaseCache::holders(&commands, &node.limiter);
-            let mut results = Vec::new();
-            node.limiter.apply(stamp, &commands, &mut results);
-            node.releases.record(&commands, &results, holders);
+            let mut events = node.limiter.apply(stamp, &commands);
+            node.releases.record(&commands, &events.results, holders);
             node.applied_index += 1;
-            scheduler.after_apply(&commands, &results, &freed, &node.limiter);
-            scheduler.finish(tickets, commands, &mut results, node.context());
+            scheduler.after_apply(&commands, &events, &freed, &node.limiter);
+            scheduler.finish(tickets, commands, &mut events, node.context());
         }
         self.collect_exits();
     }

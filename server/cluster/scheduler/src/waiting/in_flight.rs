@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use tollgate_limiter::{Command, Limiter, ResourceName, Stamp};
+use tollgate_limiter::{Command, DryRun, Limiter, ResourceName, Stamp};
 
 use crate::Batch;
 
@@ -28,24 +28,24 @@ pub struct InFlight<'a> {
     pub draft: Option<&'a Batch>,
 }
 
-impl InFlight<'_> {
+impl<'a> InFlight<'a> {
     /// Whether the leader may grant a waiting request of `resource` now. Normally it first waits until the
     /// resource's proposed commands are applied. It skips that wait for a resource with concurrency slots,
     /// because free slots would stay unused meanwhile.
     pub fn may_grant(&self, resource: &ResourceName) -> bool {
         self.has_nothing_in_flight(resource)
-            || (self.limiter.has_slots(resource) && self.is_predictable(resource))
+            || (self.limiter.view().has_slots(resource) && self.is_predictable(resource))
     }
 
     /// Returns a copy of the resource with its in-flight commands applied, or `None` if no commands are in
     /// flight. Unlike `copy_if_predictable`, it relies on the caller to check `may_grant`.
-    pub fn copy_if_busy(&self, resource: &ResourceName) -> Option<Limiter> {
+    pub fn copy_if_busy(&self, resource: &ResourceName) -> Option<DryRun<'a>> {
         if self.has_nothing_in_flight(resource) { None } else { self.dry_run(resource) }
     }
 
     /// Returns a copy of the resource with its in-flight commands applied, or `None` if their effect cannot
     /// be predicted.
-    pub fn copy_if_predictable(&self, resource: &ResourceName) -> Option<Limiter> {
+    pub fn copy_if_predictable(&self, resource: &ResourceName) -> Option<DryRun<'a>> {
         if self.is_predictable(resource) { self.dry_run(resource) } else { None }
     }
 
@@ -64,9 +64,9 @@ impl InFlight<'_> {
         !has_too_many
     }
 
-    /// Simulates the in-flight commands on a limiter that holds only a copy of `resource`.
-    fn dry_run(&self, resource: &ResourceName) -> Option<Limiter> {
-        let mut copy = self.limiter.dry_run(resource)?;
+    /// Simulates the in-flight commands on a copy of `resource`.
+    fn dry_run(&self, resource: &ResourceName) -> Option<DryRun<'a>> {
+        let mut copy = DryRun::new(self.limiter, resource)?;
         for (stamp, command) in self.commands(resource) {
             let (acquire, alternative) = match command {
                 // Alternative 0 is the request's own resource.
@@ -75,7 +75,7 @@ impl InFlight<'_> {
                 Command::AcquireFrom { acquire, alternative } => (acquire, *alternative),
                 // Anything else that `commands` returns ends a permit, by releasing it or giving it back.
                 ending => {
-                    copy.dry_run_release(stamp, ending, self.limiter);
+                    copy.release(stamp, ending);
                     continue;
                 }
             };
@@ -84,7 +84,7 @@ impl InFlight<'_> {
             if acquire.choice(alternative).is_some_and(|choice| choice.resource == *resource) {
                 // Ignore a denial or error in this dry run: the request will get the same result when its log
                 // entry is applied.
-                let _ = copy.dry_run_acquire(stamp, acquire, alternative);
+                let _ = copy.acquire(stamp, acquire, alternative);
             }
         }
         Some(copy)

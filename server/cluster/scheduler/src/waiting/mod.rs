@@ -62,7 +62,7 @@ impl<C> Scheduler<C> {
     pub(crate) fn send_to_wait(&mut self, mut open: OpenAcquire, context: Context<'_>) {
         let now = context.now.monotonic;
         let request = &self.requests[&open.ticket];
-        if context.limiter.missing_instance(&open.acquire).is_some() {
+        if context.limiter.view().missing_instance(&open.acquire).is_some() {
             return self.requests.queue_again(open);
         }
         if let Some(worker) = request.waiting_worker().filter(|worker| self.sessions.is_paused(worker)) {
@@ -115,8 +115,14 @@ impl<C> Scheduler<C> {
         context: Context<'_>,
     ) {
         let request = &mut self.requests[&open.ticket];
-        let has_ended =
-            |id| context.limiter.tokens().get(id).is_none_or(|token| token.has_ended(context.now.stamp.wall));
+        let has_ended = |id| {
+            context
+                .limiter
+                .view()
+                .tokens()
+                .get(id)
+                .is_none_or(|token| token.has_ended(context.now.stamp.wall))
+        };
         if request.token.is_some_and(has_ended) {
             // The next request in the queue gets the capacity instead.
             for resource in open.acquire.resources() {
@@ -135,7 +141,7 @@ impl<C> Scheduler<C> {
     /// Answers a request that has left the queue without being proposed, for example after a timeout.
     pub(crate) fn end_wait(&mut self, open: OpenAcquire, result: CommandResult, context: Context<'_>) {
         self.requests[&open.ticket].count_wait(context.now.monotonic);
-        if result.is_err() && context.limiter.missing_instance(&open.acquire).is_some() {
+        if result.is_err() && context.limiter.view().missing_instance(&open.acquire).is_some() {
             // The request's instance has been removed meanwhile. Proposing the request creates it again.
             self.requests.queue_again(open);
         } else {
@@ -149,8 +155,8 @@ impl<C> Scheduler<C> {
         let entered = match self.requests.enqueue(open, max_wait, context) {
             // A request that cannot wait for its turn skips it.
             Err((open, _))
-                if limiter.takes_turns(&open.acquire)
-                    && limiter.denial_or_error(now.stamp, &open.acquire).is_none() =>
+                if limiter.view().takes_turns(&open.acquire)
+                    && limiter.at(now.stamp).denial_or_error(&open.acquire).is_none() =>
             {
                 self.requests.enqueue(open, Nanos::ZERO, context)
             }

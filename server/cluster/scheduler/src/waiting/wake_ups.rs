@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tollgate_limiter::{Command, CommandOutcome, CommandResult, Freed, Limiter, ResourceName, Stamp};
+use tollgate_limiter::{Command, CommandOutcome, CommandResult, Events, Freed, Limiter, ResourceName, Stamp};
 
 use crate::{Batch, Scheduler};
 
@@ -18,20 +18,14 @@ impl<C> Scheduler<C> {
         if self.queue().is_empty() {
             return Vec::new();
         }
-        commands.iter().filter_map(|command| limiter.freed_by(command)).collect()
+        commands.iter().filter_map(|command| limiter.view().freed_by(command)).collect()
     }
 
     /// Tells the waiting queue which resources an applied log entry has changed. `freed` comes from
     /// [`Scheduler::before_apply`].
-    pub fn after_apply(
-        &mut self,
-        commands: &[Command],
-        results: &[CommandResult],
-        freed: &[Freed],
-        limiter: &Limiter,
-    ) {
-        self.wake_waiters(commands, results, freed, limiter);
-        self.drop_outdated_job_forecasts(commands, results, limiter);
+    pub fn after_apply(&mut self, commands: &[Command], events: &Events, freed: &[Freed], limiter: &Limiter) {
+        self.wake_waiters(commands, events, freed, limiter);
+        self.drop_outdated_job_forecasts(commands, events);
     }
 
     /// Checks all waiting requests again, after a change that can affect any resource, such as an upgrade.
@@ -50,9 +44,9 @@ impl<C> Scheduler<C> {
         let queue = &mut self.requests.waiting;
         if matches!(command, Command::Release(_) | Command::GiveBack(_))
             && !queue.is_empty()
-            && let Some(freed) = limiter.freed_by(command)
+            && let Some(freed) = limiter.view().freed_by(command)
             && queue.has_waiters(&freed.resource)
-            && limiter.has_slots(&freed.resource)
+            && limiter.view().has_slots(&freed.resource)
         {
             // The queue tries its grants on a copy of the resource. Record that this command, which is added
             // to the batch next, affects the resource, so that the copy has the free slots.
@@ -61,13 +55,7 @@ impl<C> Scheduler<C> {
         }
     }
 
-    fn wake_waiters(
-        &mut self,
-        commands: &[Command],
-        results: &[CommandResult],
-        freed: &[Freed],
-        limiter: &Limiter,
-    ) {
+    fn wake_waiters(&mut self, commands: &[Command], events: &Events, freed: &[Freed], limiter: &Limiter) {
         let queue = &mut self.requests.waiting;
         if queue.is_empty() {
             return;
@@ -77,10 +65,10 @@ impl<C> Scheduler<C> {
         }
 
         let mut changed = BTreeSet::new();
-        for (command, result) in commands.iter().zip(results) {
+        for (command, result) in commands.iter().zip(&events.results) {
             changed.extend(resource_to_recheck(command, result));
         }
-        changed.extend(limiter.changed_instances());
+        changed.extend(&events.changed_instances);
         for resource in changed {
             queue.on_resource_changed(resource);
         }

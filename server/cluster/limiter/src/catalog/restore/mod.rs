@@ -1,4 +1,4 @@
-//! Restores a [backup](crate::backup) into a cluster without resources.
+//! Restores a [backup] into a cluster without resources.
 //!
 //! The file passes through the log in pieces, which are decoded into a staging area ([`Staging`]). The last
 //! piece installs the staged state in one step, so a restore is atomic.

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode, bytes::ByteVec};
 
 use crate::{
     backup::{self, Head},
-    catalog::{definitions::MAX_RESOURCES, table::Resources},
+    catalog::{MAX_RESOURCES, Resources},
     collections::Shared,
     model::{ClusterTime, LogVersion, Nanos, Restored, Stamp, backup::Unusable, is_zero},
     resource::ResourceState,

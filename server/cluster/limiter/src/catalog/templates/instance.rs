@@ -111,8 +111,8 @@ impl ResourceState {
 
     /// Whether a new instance of `template` would behave like this one, which can then be removed.
     ///
-    /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance would
-    /// copy that debit.
+    /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance
+    /// would copy that debit.
     pub(super) fn equals_new_instance(&self, template: &ResourceState, now: Stamp) -> bool {
         self.limits.are_idle(now)
             && self.permits.are_idle(now.cluster)
@@ -128,35 +128,29 @@ impl ResourceState {
     }
 
     /// Makes this resource an instance of `template`, and keeps its use, its permits and its pauses.
-    pub(crate) fn join(
-        &mut self,
-        template: &ResourceState,
-        followed: u64,
-        permits: &Permits,
-        version: LogVersion,
-        now: Stamp,
-    ) {
+    pub(crate) fn join(&mut self, template: &ResourceState, followed: u64, permits: &Permits, at: LogPoint) {
         let definition = template.limits.definition_of_instance(&self.definition().name);
         // Replace the definition without refilling any limit.
-        self.take_over(definition, template.limits.generation(), permits, version, now);
+        self.take_over(definition, template.limits.generation(), permits, at);
         let is_new_to_template = self.origin.template() != Some(&template.definition().name);
         if is_new_to_template {
             self.health.join_template(&template.health);
         }
-        self.origin.instance = Some(Instance::of(template.definition(), followed, now.cluster));
+        self.origin.instance = Some(Instance::of(template.definition(), followed, at.now.cluster));
     }
 
-    /// Applies a template's change to this instance, if the change concerns it. Returns `None` if the instance has lost its template and must be deleted.
+    /// Applies a template's change to this instance, if the change concerns it. Returns `None` if the
+    /// instance has lost its template and must be deleted.
     pub(super) fn apply_template_change(
         &mut self,
         change: &TemplateChange,
         permits: &Permits,
-        version: LogVersion,
+        log_version: LogVersion,
         events: &mut Events,
     ) -> Option<()> {
         // The change counts from its own time. Otherwise a bucket would refill at its old rate until the
         // change reaches it.
-        let now = change.at;
+        let at = LogPoint { now: change.at, log_version, last_granted: permits.last_granted() };
         let own_template = self.origin.template()?;
         let is_own_template = *own_template == change.template;
         // A new template with a longer prefix takes the instance over, as `hubspot/eu/*` does from
@@ -165,15 +159,14 @@ impl ResourceState {
 
         match &change.event {
             TemplateEvent::Defined(template) if is_own_template || is_more_specific => {
-                self.join(template, change.number, permits, version, now);
+                self.join(template, change.number, permits, at);
             }
             TemplateEvent::Deleted(successor) if is_own_template => {
                 // Without a successor, the instance must be deleted.
                 let successor = successor.as_ref()?;
-                self.join(successor, change.number, permits, version, now);
+                self.join(successor, change.number, permits, at);
             }
             TemplateEvent::OperatorAction(key, action) if is_own_template => {
-                let at = LogPoint { now, log_version: version, last_granted: permits.last_granted() };
                 self.health.follow_template(&mut self.limits, key, action, at, events);
             }
             // The change concerns another template. It is only marked as followed, below.

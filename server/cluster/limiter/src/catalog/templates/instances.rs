@@ -17,10 +17,11 @@
 
 use std::borrow::Cow;
 
-use super::instance::{TemplateChange, TemplateEvent};
+use super::instance::TemplateChange;
 use crate::{
     Limiter,
     apply::Events,
+    catalog::TemplateEvent,
     limits::{COUNTER_MEMORY_FULL, CounterMemory},
     model::{
         Acquire, ClusterTime, Command, CommandError, PermitId, Release, Renew, ResourceName, Stamp, TokenId,
@@ -38,7 +39,7 @@ const VISITED_PER_ENTRY: usize = if cfg!(test) { 2 } else { 128 };
 impl Limiter {
     /// The template of the instance `name`, whether or not that instance exists yet. `None` for an explicitly
     /// defined resource, including an override and a template.
-    pub fn template_of(&self, name: &ResourceName) -> Option<&ResourceName> {
+    pub(crate) fn template_of(&self, name: &ResourceName) -> Option<&ResourceName> {
         // Skip the lookups if the cluster has neither a template nor an instance.
         if self.catalog.templates.are_unused() {
             return None;
@@ -49,27 +50,13 @@ impl Limiter {
         }
     }
 
-    /// The index of the first resource of a request whose instance does not exist yet. Such a request must go
-    /// through the log before it can wait in the queue.
-    pub fn missing_instance(&self, acquire: &Acquire) -> Option<u32> {
-        if self.catalog.templates.are_unused() {
-            return None;
-        }
-        for (index, name) in (0..).zip(acquire.resources()) {
-            if self.resources.get(name).is_none() && self.template_for(name).is_some() {
-                return Some(index);
-            }
-        }
-        None
-    }
-
     /// Whether a change of a template has still to reach some of its instances.
-    pub fn has_pending_template_changes(&self) -> bool {
+    pub(crate) fn has_pending_template_changes(&self) -> bool {
         !self.catalog.templates.have_no_changes()
     }
 
     /// The template with the longest prefix that matches `name`.
-    pub(in crate::catalog) fn template_for(&self, name: &ResourceName) -> Option<&ResourceState> {
+    pub(crate) fn template_for(&self, name: &ResourceName) -> Option<&ResourceState> {
         if self.catalog.templates.are_unused() {
             return None;
         }
@@ -188,7 +175,11 @@ impl Limiter {
         for name in acquire.resources() {
             if let Err(error) = self.ensure_instance(name, acquire.team) {
                 // A retry gets its permit again, even if there is no room for its instance any more.
-                return if self.is_repeated(self.now, acquire) { Ok(()) } else { Err(error) };
+                return if self.earlier_grant(acquire, self.now.cluster).is_some() {
+                    Ok(())
+                } else {
+                    Err(error)
+                };
             }
         }
         Ok(())
@@ -210,7 +201,7 @@ impl Limiter {
     ///
     /// Fails if there is no room for a missing instance.
     pub(crate) fn has_current_instances(&self, acquire: &Acquire, now: Stamp) -> Result<bool, CommandError> {
-        if self.catalog.templates.are_unused() || self.is_repeated(now, acquire) {
+        if self.catalog.templates.are_unused() || self.earlier_grant(acquire, now.cluster).is_some() {
             return Ok(true);
         }
         for name in acquire.resources() {

@@ -39,7 +39,7 @@ pub(crate) struct Templates {
 impl Templates {
     /// Whether there is neither a template nor an instance.
     pub(crate) fn are_unused(&self) -> bool {
-        self.template_count == 0 && self.instances_by_check.len() == 0
+        self.template_count == 0 && self.instances_by_check.is_empty()
     }
 
     pub(crate) fn have_no_changes(&self) -> bool {
@@ -80,7 +80,7 @@ impl Templates {
 
     /// Records a change, unless there is no instance that could follow it.
     pub(crate) fn push(&mut self, change: TemplateChange) {
-        if self.instances_by_check.len() > 0 {
+        if !self.instances_by_check.is_empty() {
             self.changes.push(Shared::new(change));
         }
     }

@@ -69,7 +69,7 @@ fn first_tenants_results(resources: &[Resource], steps: &[Step], active: &[Token
     let mut results = Vec::new();
     for (resource, tenant) in resources.iter().zip([FIRST_TENANT, SECOND_TENANT]) {
         let resource = Resource { name: tenant_resource_name(tenant), ..resource.clone() };
-        limiter.apply(stamp, &[Command::from(resource)], &mut results);
+        results.extend(limiter.apply(stamp, &[Command::from(resource)]).results);
     }
 
     let mut permits_by_tenant = [vec![], vec![]];
@@ -83,7 +83,7 @@ fn first_tenants_results(resources: &[Resource], steps: &[Step], active: &[Token
         }
 
         results.clear();
-        limiter.apply(stamp, &[command], &mut results);
+        results.extend(limiter.apply(stamp, &[command]).results);
         let mut result = results.remove(0);
         if let Ok(CommandOutcome::Granted(grant)) = &mut result {
             if !grant.replayed {

@@ -58,7 +58,7 @@ fn remove_allowed_differences(command: &Command, direct: &Limiter) -> Command {
         Command::Report(report) => {
             // Drop the id of an ended permit. An instance that was removed cannot tell whether such a report
             // is outdated or a duplicate.
-            report.permit.take_if(|permit| direct.holder(*permit).is_none());
+            report.permit.take_if(|permit| direct.view().holder(*permit).is_none());
             // Clear this flag, because only instances fully trust the limit amounts that a vendor reports for
             // one LLM model.
             report.answer.is_per_model = false;
@@ -136,7 +136,7 @@ proptest! {
 
         // Apply empty log entries until all template changes are processed. Then each instance must match its
         // template.
-        while limiter.has_pending_template_changes() {
+        while limiter.view().has_pending_template_changes() {
             (limiter, _) = apply_to_copy(&limiter, stamp, &[]);
         }
         for state in limiter.resources.iter().filter(|state| state.origin.instance.is_some()) {

@@ -12,8 +12,8 @@ use minicbor::{Decode, Encode};
 use super::throughput::Throughput;
 use crate::{
     health::{
+        Pace,
         circuit::Circuit,
-        pace::Pace,
         rates::{Rates, ramp_duration, share},
         replay::{
             backoff::Backoff,

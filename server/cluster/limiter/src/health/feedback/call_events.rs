@@ -1,6 +1,6 @@
 //! Builds the events that describe grants and the outcomes of vendor calls. The leader's controller
 //! (`server/cluster/control`) reads them to decide when to pause or slow calls. Before
-//! [`LogVersion::CONTROLLER_RESTRICTS`] there are no events, because the limiter decides that itself.
+//! `LogVersion::CONTROLLER_RESTRICTS` there are no events, because the limiter decides that itself.
 
 use super::failure_scope::{FailureScope, wait_of_other_calls};
 use crate::{

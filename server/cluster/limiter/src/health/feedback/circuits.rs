@@ -2,7 +2,7 @@
 
 use crate::{
     call::ReportedCall,
-    health::{Health, conditions::EndedCall, gate::Gate},
+    health::{Gate, Health, conditions::EndedCall},
     limits::Limits,
     model::{CallOutcome, CircuitChange, LogVersion, Stamp},
     permits::OpenCalls,

@@ -84,12 +84,13 @@ impl Health {
         limits.end_probe(call, now);
     }
 
-    /// Records the outcome of this attempt of a call. Returns whether to treat it as a retry that has failed too.
+    /// Records the outcome of this attempt of a call. Returns whether to treat it as a retry that has failed
+    /// too.
     fn record_attempt(&mut self, call: &ReportedCall, now: Stamp) -> bool {
         // Without an id, the attempts of a call cannot be linked.
         let Some(id) = call.id else { return false };
-        // Treat a duplicate report like a retry. The first report has already paused other calls if necessary,
-        // and the duplicate must not pause them again.
+        // Treat a duplicate report like a retry. The first report has already paused other calls if
+        // necessary, and the duplicate must not pause them again.
         if call.was_reported {
             return true;
         }
@@ -116,8 +117,8 @@ impl Health {
         }
     }
 
-    /// Whether the call was permitted after an operator last defined or resumed the resource, and last resumed
-    /// its key.
+    /// Whether the call was permitted after an operator last defined or resumed the resource, and last
+    /// resumed its key.
     fn is_after_operator_change(&self, limits: &Limits, call: &ReportedCall) -> bool {
         limits.is_after_operator_change(call)
             && call.permit.is_none_or(|permit| permit > self.conditions.resumed_after(call.key))

@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
 
 use self::scope::{RestrictedScope, StatedWait};
-use super::gate::Gate;
+use super::Gate;
 use crate::{
     call::CallLabels,
     collections::{CowMap, StaticDefault},

@@ -25,8 +25,8 @@ impl Limiter {
             return Err(CommandError::StaleGeneration { current: state.limits.generation() });
         }
         request::check_key(state.definition(), &calls.key).map_err(CommandError::Invalid)?;
-        // The limits enforce reduced slots and tolerances. `OwnWaits` means that a vendor's `Retry-After` delays
-        // only the call that received it.
+        // The limits enforce reduced slots and tolerances. `OwnWaits` means that a vendor's `Retry-After`
+        // delays only the call that received it.
         match restriction {
             Restriction::Slots(reduced) => state.limits.reduce_slots(calls, reduced, *until, now),
             Restriction::Tolerance(tolerance) => state.limits.widen_tolerance(None, *tolerance, *until, now),

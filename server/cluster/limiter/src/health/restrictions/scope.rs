@@ -8,7 +8,7 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
-    health::{gate::Gate, pace::Pace, rates::time_for},
+    health::{Gate, Pace, rates::time_for},
     model::{
         CallScope, ClusterTime, DenialReason, Label, Nanos, PaceCause, PaceStatus, Pause, ProbedPause,
         ReducedRate, Restriction,
@@ -113,8 +113,8 @@ impl RestrictedScope {
                 self.own_waits_until = until;
                 self.wait = None;
             }
-            // Reduced slots are stored with their concurrency limit instead (`limits/reduced_slots.rs`), and a
-            // tolerance with its resource.
+            // Reduced slots are stored with their concurrency limit instead (`limits/reduced_slots.rs`), and
+            // a tolerance with its resource.
             Restriction::Slots(_) | Restriction::Tolerance(_) | Restriction::ConsumerTolerance(_) => {}
         }
     }

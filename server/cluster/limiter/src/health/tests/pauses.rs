@@ -198,7 +198,7 @@ fn check_counters_are_unchanged(
     command: &Command,
     name: &ResourceName,
 ) -> Result<(), TestCaseError> {
-    let stored = before.resource(stamp, name);
+    let stored = before.at(stamp).resource(name);
     let report = match command {
         Command::Report(report) if report.resource == *name => Some(report),
         _ => None,
@@ -212,8 +212,8 @@ fn check_counters_are_unchanged(
     // Second, a report with the vendor's limit amounts or remaining quotas is meant to change our counters.
     let reports_quotas = report.is_some_and(|report| !report.answer.limits.is_empty());
     // Third, a resume ends temporary restrictions, which may have reduced the number of slots.
-    let ends_restrictions =
-        matches!(command, Command::ResumeResource(_)) && !without_command.restrictions(name).is_empty();
+    let ends_restrictions = matches!(command, Command::ResumeResource(_))
+        && !without_command.view().restrictions(name).is_empty();
     if is_tightened || reports_quotas || ends_restrictions {
         return Ok(());
     }

@@ -10,21 +10,17 @@
 //! end after the tolerance are also counted from their end. That loses some throughput, but less than the
 //! vendor's refusals would.
 //!
-//! [`Limits::note_release`] applies these rules. [`note_reported`] (for any outcome) and [`note_served`] (for a
-//! success) affect only windows that open with the first request.
+//! [`Limits::note_release`] applies these rules. [`note_reported`] (for any outcome) and [`note_served`] (for
+//! a success) affect only windows that open with the first request.
 
-pub(super) mod lateness;
 mod waking;
 pub(super) mod widening;
 
 use self::{
-    lateness::{LateConsumers, Lateness, WidenedTolerance},
     waking::Responses,
+    widening::{LateConsumers, Lateness, WidenedTolerance},
 };
-use super::{
-    Limits,
-    limit::{Counters, counter_params_of},
-};
+use super::{Counters, Limits, limit::counter_params_of};
 use crate::{
     call::ReportedCall,
     encoding::stored_fields,
@@ -78,9 +74,9 @@ impl Arrivals {
 }
 
 impl Limits {
-    /// When a permit is released, updates the time at which the limits assume that its call reached the vendor.
-    /// Also detects clients that use their permits late. `arrived_within` is the client's upper bound on the time
-    /// from the grant to the arrival.
+    /// When a permit is released, updates the time at which the limits assume that its call reached the
+    /// vendor. Also detects clients that use their permits late. `arrived_within` is the client's upper bound
+    /// on the time from the grant to the arrival.
     pub(crate) fn note_release(
         &mut self,
         permit: &Permit,
@@ -116,9 +112,9 @@ impl Limits {
         }
     }
 
-    /// Whether an unused permit was returned because its client was too slow. A cancelled request also returns
-    /// its permit, but does so at once. The threshold is half the dispatch tolerance, because clients give up on
-    /// a permit before the tolerance ends.
+    /// Whether an unused permit was returned because its client was too slow. A cancelled request also
+    /// returns its permit, but does so at once. The threshold is half the dispatch tolerance, because clients
+    /// give up on a permit before the tolerance ends.
     pub(crate) fn is_too_old_to_use(&self, permit: &Permit, now: Stamp) -> bool {
         let tolerance = tolerance_of(self, permit);
         !tolerance.is_zero() && now.cluster.since(permit.granted_at).0 > tolerance.0 / 2

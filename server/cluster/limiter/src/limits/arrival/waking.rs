@@ -9,10 +9,7 @@ use minicbor::{Decode, Encode};
 
 use super::tolerance_of;
 use crate::{
-    limits::{
-        Limits,
-        limit::{Counters, counter_params_of},
-    },
+    limits::{Counters, Limits, limit::counter_params_of},
     model::{ClusterTime, Nanos, Stamp},
     permits::Permit,
 };
@@ -34,8 +31,9 @@ pub(crate) struct Responses {
 }
 
 impl Limits {
-    /// Records the response to the permit's call. Returns the time from the grant by which the vendor had counted
-    /// the call, if the vendor was still waking up at the time `arrived_within`, or at the end of the tolerance.
+    /// Records the response to the permit's call. Returns the time from the grant by which the vendor had
+    /// counted the call, if the vendor was still waking up at the time `arrived_within`, or at the end of the
+    /// tolerance.
     pub(crate) fn note_response(
         &mut self,
         permit: &Permit,

@@ -11,14 +11,10 @@
 //! reserve. A ceiling or a reserve is a `LimitKind`: the limit's parameters, scaled down to the budget's
 //! percentage.
 
-use super::{BudgetContext, share::Share};
+use super::BudgetContext;
 use crate::{
     counter::{CounterParams, RateCounter, aligned_with_limit, parts_per_unit, share_parts},
-    limits::{
-        Limits,
-        limit::{Counters, LimitState},
-        request::Demand,
-    },
+    limits::{Counters, Demand, LimitState, Limits, Share},
     model::{Budget, BudgetName, Concurrency, LimitKind, Nanos, Resource, Stamp, WallTime},
 };
 

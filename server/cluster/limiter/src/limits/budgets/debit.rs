@@ -9,15 +9,11 @@
 
 use super::{
     BudgetContext,
-    share::{BudgetDebit, ByConsumer, MAX_CONSUMERS, Share, ShareDebit, ShareSlot},
+    share::{ByConsumer, MAX_CONSUMERS, ShareDebit},
 };
 use crate::{
     counter::{CounterParams, Debit, RateCounter, parts_per_unit, share_parts},
-    limits::{
-        limit::{Counters, LimitState},
-        request::Demand,
-        scoped::Scoped,
-    },
+    limits::{BudgetDebit, Counters, Demand, LimitState, Scoped, Share, ShareSlot},
     model::{ClusterTime, Label, PermitId, Scope, Stamp},
     permits::Debited,
 };

@@ -42,7 +42,7 @@ pub(super) mod debit;
 pub(super) mod share;
 
 use self::claim::Claim;
-use super::{Limits, operations, request::Demand, vendor::probes::Probe};
+use super::{Demand, Limits, operations, vendor::probes::Probe};
 use crate::model::{
     Acquire, Budget, BudgetCause, Label, Limit, LimitKind, Nanos, Resource, Stamp, Violation,
 };

@@ -11,7 +11,7 @@ use minicbor::{Decode, Encode};
 use crate::{
     collections::StaticDefault,
     counter::{CounterParams, Debit, RateCounter, ReserveDebit, Slots},
-    limits::{limit::Counters, scoped::Scoped},
+    limits::{Counters, Scoped},
     model::{
         Budget, BudgetName, BudgetShare, ClusterTime, Label, Limit, LimitKind, LogVersion, Nanos, PermitId,
         Scope, Stamp,

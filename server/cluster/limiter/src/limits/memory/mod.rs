@@ -5,18 +5,21 @@
 //! counters. When the total memory, or an access team's share of it, is exhausted, idle counters are dropped
 //! from any resource.
 
-mod sweep;
 pub(super) mod weight;
 
 use std::collections::BTreeMap;
 
 use self::weight::{CounterMemory, MAX_COUNTER_BYTES};
-use super::{budgets::budget_of, request::Demand};
+use super::{Counters, Demand, LimitState, Limits, Scoped, Share, budget_of, limit::counter_params_of};
 use crate::{
     Limiter,
+    counter::{CounterParams, RateCounter},
     encoding::stored_fields,
-    model::{Acquire, CommandError, ResourceName, TokenId, TokenQuota},
+    model::{Acquire, CommandError, ResourceName, Scope, Stamp, TokenId, TokenQuota},
 };
+
+/// How many of a limit's counters each cleanup pass examines, looking for idle counters to drop.
+const CHECKED_PER_SWEEP: usize = 64;
 
 /// The approximate number of counters that one request may check for idleness, so that it does not stall
 /// other requests.
@@ -26,7 +29,8 @@ const CHECKED_COUNTERS_MAX: usize = 256;
 /// have none.
 const VISITED_RESOURCES_MAX: usize = 64;
 
-/// The memory use of all counters, each at its largest possible size. The amounts are derived from the resources.
+/// The memory use of all counters, each at its largest possible size. The amounts are derived from the
+/// resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CounterBytes {
     all: u64,
@@ -162,5 +166,64 @@ impl Limiter {
                 return;
             }
         }
+    }
+}
+
+impl Limits {
+    /// Checks a batch of the resource's counters, including those of budgets and consumers, and drops the
+    /// idle ones. Returns the number checked.
+    pub(crate) fn sweep(&mut self, now: Stamp) -> usize {
+        let Limits { effective: definition, states, .. } = self;
+        let states = definition.limits.iter().zip(states);
+        states.map(|(limit, state)| state.sweep(limit.scope, counter_params_of(definition, limit), now)).sum()
+    }
+
+    /// Whether the resource has any per-key, per-consumer or per-subject counters. Only these counters are
+    /// dropped when idle.
+    pub(super) fn has_scoped_counters(&self) -> bool {
+        let mut limits = self.effective.limits.iter().zip(&self.states);
+        limits.any(|(limit, state)| match limit.scope {
+            Scope::Resource => state.by_consumer.len() > 0,
+            _ => state.counter_count() > 0,
+        })
+    }
+}
+
+impl LimitState {
+    /// Drops some idle counters, which are counters that equal a new counter (`fresh_in` is zero). Returns
+    /// the number checked.
+    fn sweep(&mut self, scope: Scope, params: CounterParams, now: Stamp) -> usize {
+        let LimitState { counters, shares, by_consumer, .. } = self;
+        let mut checked = by_consumer.get_mut().map_or(0, |by_consumer| by_consumer.sweep_rates(params, now));
+        // A resource-wide limit and its shares keep their counters even when idle.
+        if scope != Scope::Resource {
+            checked += counters.sweep(params, now);
+            // A budget's share counts its total use against its ceiling, and `reserve_used` against its
+            // guaranteed reserve.
+            for Share { reserve, reserve_used, ceiling, used, .. } in shares {
+                checked += used.sweep(CounterParams { kind: ceiling, ..params }, now);
+                if let Some(reserve) = reserve {
+                    checked += reserve_used.sweep_rates(CounterParams { kind: reserve, ..params }, now);
+                }
+            }
+        }
+        checked
+    }
+}
+
+impl Counters {
+    fn sweep(&mut self, params: CounterParams, now: Stamp) -> usize {
+        match self {
+            Counters::Rate(counters) => counters.sweep_rates(params, now),
+            Counters::Slots(counters) => {
+                counters.sweep(CHECKED_PER_SWEEP, |slots| slots.fresh_in(now.cluster).is_zero())
+            }
+        }
+    }
+}
+
+impl<K: Ord + Clone + Default> Scoped<RateCounter, K> {
+    fn sweep_rates(&mut self, params: CounterParams, now: Stamp) -> usize {
+        self.sweep(CHECKED_PER_SWEEP, |counter| counter.fresh_in(params, now).is_zero())
     }
 }

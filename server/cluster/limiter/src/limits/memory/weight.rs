@@ -2,11 +2,7 @@
 
 use crate::{
     counter::counter_bytes,
-    limits::{
-        Limits,
-        budgets::share::Share,
-        limit::{Counters, LimitState},
-    },
+    limits::{Counters, LimitState, Limits, Share},
     model::{Budget, Label, TokenId},
 };
 

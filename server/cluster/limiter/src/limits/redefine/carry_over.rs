@@ -5,14 +5,15 @@
 //! reports (`vendor/tighten.rs`). A limit that succeeds no old limit starts with new counters.
 
 use crate::{
+    apply::LogPoint,
     collections::{LazyDefault, Shared},
     counter::CounterParams,
     limits::{
-        Limits,
-        budgets::share::{Share, ShareId},
-        limit::{Counters, LimitState, counter_params_of, divided_limit},
+        Counters, LimitState, Limits, Share,
+        budgets::share::ShareId,
+        limit::{counter_params_of, divided_limit},
     },
-    model::{Limit, LogVersion, Resource, Stamp},
+    model::{Limit, Resource},
 };
 
 impl Limits {
@@ -22,8 +23,7 @@ impl Limits {
         &mut self,
         definition: Resource,
         predecessors: &[Option<usize>],
-        version: LogVersion,
-        now: Stamp,
+        at: LogPoint,
     ) {
         let old = std::mem::replace(&mut self.effective, Shared::new(definition));
         let new = self.effective.clone();
@@ -33,10 +33,8 @@ impl Limits {
             .iter()
             .zip(predecessors)
             .map(|(limit, old_index)| match *old_index {
-                Some(index) => {
-                    self.carry_over(&old_states[index], &old, &old.limits[index], limit, version, now)
-                }
-                None => self.fresh_limit(&new, limit, now),
+                Some(index) => self.carry_over(&old_states[index], &old, &old.limits[index], limit, at),
+                None => self.fresh_limit(&new, limit, at.now),
             })
             .collect();
     }
@@ -49,16 +47,14 @@ impl Limits {
         old: &Resource,
         old_limit: &Limit,
         new_limit: &Limit,
-        version: LogVersion,
-        now: Stamp,
+        at: LogPoint,
     ) -> LimitState {
         let new = &self.effective.clone();
         let counters = carry_counters(
             &state.counters,
             counter_params_of(old, old_limit),
             counter_params_of(new, new_limit),
-            version,
-            now,
+            at,
         );
 
         // A share's counters follow the windows of
@@ -69,8 +65,10 @@ impl Limits {
         let mut shares = Vec::new();
         for (budget, share) in new.shares_of(new_limit) {
             shares.push(match state.shares.iter().find(|old_share| old_share.budget == budget.name) {
-                Some(old_share) => old_share.carry_over(share, &old_whole, &new_whole, version, now),
-                None => Share::fresh(ShareId(self.next_id()), budget, share, &new_whole, now),
+                Some(old_share) => {
+                    old_share.carry_over(share, &old_whole, &new_whole, at.log_version, at.now)
+                }
+                None => Share::fresh(ShareId(self.next_id()), budget, share, &new_whole, at.now),
             });
         }
 
@@ -86,8 +84,8 @@ impl Limits {
                 &old_with_new_capacity,
                 &new_whole,
                 &new_limit.kind,
-                version,
-                now,
+                at.log_version,
+                at.now,
             ))
         };
 
@@ -112,24 +110,18 @@ impl Limits {
     }
 }
 
-fn carry_counters(
-    counters: &Counters,
-    old: CounterParams,
-    new: CounterParams,
-    version: LogVersion,
-    now: Stamp,
-) -> Counters {
-    if old.keeps_counters_for(new, version) {
+fn carry_counters(counters: &Counters, old: CounterParams, new: CounterParams, at: LogPoint) -> Counters {
+    if old.keeps_counters_for(new, at.log_version) {
         return counters.clone();
     }
     match (counters, new.kind.concurrency()) {
         (Counters::Slots(counters), Some(concurrency)) => Counters::Slots(counters.map_each(|_, slots| {
             let mut slots = slots.clone();
-            slots.carry_over(concurrency, now.cluster);
+            slots.carry_over(concurrency, at.now.cluster);
             slots
         })),
         (Counters::Rate(counters), _) => {
-            Counters::Rate(counters.map_each(|_, counter| counter.carry_over(old, new, now)))
+            Counters::Rate(counters.map_each(|_, counter| counter.carry_over(old, new, at.now)))
         }
         // Does not occur: a concurrency limit passes its state only to another concurrency limit.
         (slots, None) => slots.clone(),

@@ -5,41 +5,35 @@
 //! `update` calls `redefine`, which finds the predecessors and calls `redefine_from` to replace the
 //! definition. `carry_over.rs` converts the counters.
 //!
-//! A limit stays tightened unless the edit
-//! changes it.
-//!
-//! `generation` is the revision number of the new definition.
-//! `version` is the log version: old Raft log entries must replay with the old behaviour.
+//! A limit stays tightened unless the edit changes it. `generation` is the revision number of the new
+//! definition.
 
 mod carry_over;
-mod inherit_usage;
 pub(super) mod past_use;
 mod take_over;
 
 use self::past_use::PastUse;
-use super::{
-    Limits,
-    limit::{Counters, counter_params_of},
-};
+use super::{Counters, Limits, limit::counter_params_of};
 use crate::{
+    apply::LogPoint,
     collections::{LazyDefault, Shared},
-    model::{LogVersion, Nanos, Resource, Stamp},
+    model::{LogVersion, Nanos, Resource},
 };
 
 impl Limits {
     /// Applies an operator's edit. It calls `redefine`, and from log version 5 on also debits new or changed
     /// limits with the use of the limits that they replace.
-    pub(crate) fn update(&mut self, definition: Resource, generation: u64, version: LogVersion, now: Stamp) {
+    pub(crate) fn update(&mut self, definition: Resource, generation: u64, at: LogPoint) {
         // Take the use by programs outside Tollgate out of the counters during the edit, so that it stays
         // refundable.
-        let by_others = self.set_aside_use_by_others(&definition, now);
+        let by_others = self.set_aside_use_by_others(&definition, at.now);
         let old_uses = self.past_uses();
         let predecessors = self.written_definition().compatible_predecessors(&definition);
-        self.redefine(definition, generation, version, now);
-        if version >= LogVersion::EDITS_PRESERVE_USAGE {
-            self.inherit_usage(old_uses, &predecessors, version, now);
+        self.redefine(definition, generation, at);
+        if at.log_version >= LogVersion::EDITS_PRESERVE_USAGE {
+            self.inherit_usage(old_uses, &predecessors, at);
         }
-        self.restore_use_by_others(by_others, now);
+        self.restore_use_by_others(by_others, at.now);
     }
 
     /// Replaces the definition. A limit that stays, even under a new name, keeps its state and is never
@@ -48,23 +42,16 @@ impl Limits {
     ///
     /// The time taken is proportional to the counters of the changed limits, except for windows that only get
     /// a new amount.
-    pub(crate) fn redefine(
-        &mut self,
-        definition: Resource,
-        generation: u64,
-
-        version: LogVersion,
-        now: Stamp,
-    ) {
-        let predecessors = self.match_limits(&definition, version);
-        let use_to_debit_again = if version >= LogVersion::NEW_ANCHORS_KEEP_ALL_USE {
+    pub(crate) fn redefine(&mut self, definition: Resource, generation: u64, at: LogPoint) {
+        let predecessors = self.match_limits(&definition, at.log_version);
+        let use_to_debit_again = if at.log_version >= LogVersion::NEW_ANCHORS_KEEP_ALL_USE {
             self.use_of_reanchored_windows(&definition, &predecessors)
         } else {
             Vec::new()
         };
-        self.redefine_from(&predecessors, definition, generation, version, now);
+        self.redefine_from(&predecessors, definition, generation, at);
         for (index, past) in &use_to_debit_again {
-            self.count_past_use(*index, past, version, now);
+            self.count_past_use(*index, past, at);
         }
     }
 
@@ -108,9 +95,7 @@ impl Limits {
         predecessors: &[Option<usize>],
         definition: Resource,
         generation: u64,
-
-        version: LogVersion,
-        now: Stamp,
+        at: LogPoint,
     ) {
         let old = self.written_definition().clone();
 
@@ -120,9 +105,9 @@ impl Limits {
 
         // Carry the counters over.
         let old_tolerance = self.effective.dispatch_tolerance;
-        self.install_definition(effective, predecessors, version, now);
+        self.install_definition(effective, predecessors, at);
         // Allow for permits that were granted under a longer tolerance.
-        if version >= LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE {
+        if at.log_version >= LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE {
             self.count_longer(old_tolerance.saturating_sub(self.effective.dispatch_tolerance));
         }
         self.generation = generation;

@@ -1,19 +1,18 @@
 //! Saves the use of a rate limit before its definition changes, and debits that use from a limit of the new
-//! definition.
+//! definition. The vendor still counts the earlier calls, so a change must not refill a limit.
 //!
-//! The vendor still counts the earlier calls, so a change must not refill a limit. `take_over.rs` and
-//! `inherit_usage.rs` decide which old limit counts against which new limit.
+//! For example, an edit replaces an hourly limit that has counted 70 calls with a daily limit. The daily
+//! limit then starts with 70 calls used. The hourly limit is remembered until those calls expire, because a
+//! later edit may bring it back. `take_over.rs` has the rules for the changes of templates.
 
 use minicbor::{Decode, Encode};
+use std::mem;
 
 use crate::{
+    apply::LogPoint,
     counter::{CounterParams, RateCounter, WallStep},
-    limits::{
-        Limits,
-        limit::{Counters, counter_params_of},
-        scoped::Scoped,
-    },
-    model::{Label, Limit, LogVersion, Nanos, Resource, Scope, Stamp},
+    limits::{Counters, Limits, Scoped, limit::counter_params_of},
+    model::{Label, Limit, LogVersion, Nanos, Resource, Scope, Stamp, counts_against},
 };
 
 /// A rate limit of an earlier definition, with its counters.
@@ -71,13 +70,7 @@ impl Limits {
 
     /// Raises the use of the limit at `limit_index` to the use that `past` has counted, but not above the
     /// limit's size. For example, if `past` has counted 70 calls and the limit has counted 20, it debits 50.
-    pub(super) fn count_past_use(
-        &mut self,
-        limit_index: usize,
-        past: &PastUse,
-        version: LogVersion,
-        now: Stamp,
-    ) {
+    pub(super) fn count_past_use(&mut self, limit_index: usize, past: &PastUse, at: LogPoint) {
         let limit = &self.effective.limits[limit_index];
         let Counters::Rate(counters) = &mut self.states[limit_index].counters else { return };
         let params = counter_params_of(&self.effective, limit);
@@ -86,7 +79,7 @@ impl Limits {
         let past_amounts = past
             .counters
             .iter()
-            .map(|(scope_value, counter)| (scope_value, counter.used(past.counter_params(), now)));
+            .map(|(scope_value, counter)| (scope_value, counter.used(past.counter_params(), at.now)));
         let whole_resource = [Label::default()];
         let amounts: Vec<_> = if past.limit.scope == limit.scope {
             past_amounts.collect()
@@ -99,21 +92,58 @@ impl Limits {
         };
 
         for (scope_value, used) in amounts {
-            let counted = counters.get(scope_value).map_or(0, |counter| counter.used(params, now));
+            let counted = counters.get(scope_value).map_or(0, |counter| counter.used(params, at.now));
             let missing = used.min(limit.kind.amount()).saturating_sub(counted);
             if missing > 0 {
-                let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, now));
+                let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, at.now));
                 // An ordinary debit would start a first-request window now, although the start of the
                 // vendor's window is unknown. `debit_carried` avoids that. Log versions before 5 always made
                 // an ordinary debit.
-                let supports_carried_use = version >= LogVersion::EDITS_PRESERVE_USAGE;
+                let supports_carried_use = at.log_version >= LogVersion::EDITS_PRESERVE_USAGE;
                 if supports_carried_use && counted == 0 {
-                    counter.debit_carried(params, missing, now);
+                    counter.debit_carried(params, missing, at.now);
                 } else {
-                    counter.debit(params, missing, now);
+                    counter.debit(params, missing, at.now);
                 }
             }
         }
+    }
+
+    /// After an update, gives new and changed limits the use that removed or shortened limits have counted.
+    /// `old_uses` has the rate limits of the earlier definition, with their positions. For each new limit,
+    /// `predecessors` holds the position of the old limit whose counters it has inherited.
+    pub(super) fn inherit_usage(
+        &mut self,
+        old_uses: Vec<(usize, PastUse)>,
+        predecessors: &[Option<usize>],
+        at: LogPoint,
+    ) {
+        let new = self.effective.clone();
+        let dropped_earlier = mem::take(&mut self.dropped_limits);
+        for (limit_index, (limit, predecessor)) in new.limits.iter().zip(predecessors).enumerate() {
+            let of_predecessor = old_uses.iter().find(|(old_index, _)| Some(*old_index) == *predecessor);
+            // Skip a limit that keeps its period, because its inherited counters already hold all the
+            // relevant use.
+            if of_predecessor.is_some_and(|(_, past)| past.limit.kind.period() == limit.kind.period()) {
+                continue;
+            }
+            for (old_index, past) in &old_uses {
+                let is_replaced = predecessor.is_none() && is_removed(*old_index, predecessors);
+                if is_replaced && counts_against(&past.limit, limit, is_replaced) {
+                    self.count_past_use(limit_index, past, at);
+                }
+            }
+            // Add the use of limits that earlier edits dropped.
+            for past in &dropped_earlier {
+                let is_replaced = false;
+                if counts_against(&past.limit, limit, is_replaced) {
+                    self.count_past_use(limit_index, past, at);
+                }
+            }
+        }
+
+        let dropped = removed_or_shortened(old_uses, &new, predecessors);
+        self.remember_dropped_limits(dropped.into_iter().chain(dropped_earlier), at.now);
     }
 }
 
@@ -121,4 +151,20 @@ impl Limits {
 /// `predecessors` has, for each new limit, the index of the old limit whose counters it inherits.
 pub(super) fn is_removed(old_index: usize, predecessors: &[Option<usize>]) -> bool {
     !predecessors.contains(&Some(old_index))
+}
+
+/// The old limits that the definition `new` lacks, or has with a shorter period.
+fn removed_or_shortened(
+    old_uses: Vec<(usize, PastUse)>,
+    new: &Resource,
+    predecessors: &[Option<usize>],
+) -> Vec<PastUse> {
+    let mut dropped = Vec::new();
+    for (old_index, past) in old_uses {
+        let successor = predecessors.iter().position(|predecessor| *predecessor == Some(old_index));
+        if successor.is_none_or(|index| new.limits[index].kind.period() < past.limit.kind.period()) {
+            dropped.push(past);
+        }
+    }
+    dropped
 }

@@ -12,10 +12,11 @@
 
 use std::mem;
 
-use super::past_use::{PastUse, is_removed};
+use super::past_use::is_removed;
 use crate::{
-    limits::Limits,
-    model::{LogVersion, Resource, Stamp, counts_against},
+    apply::LogPoint,
+    limits::{Limits, PastUse},
+    model::{Resource, Stamp, counts_against},
 };
 
 impl Limits {
@@ -25,26 +26,25 @@ impl Limits {
         definition: Resource,
         generation: u64,
         has_permits: bool,
-        version: LogVersion,
-        now: Stamp,
+        at: LogPoint,
     ) {
         // Take the use by programs outside Tollgate out of the counters during the change, so that it stays
         // refundable.
-        let by_others = self.set_aside_use_by_others(&definition, now);
+        let by_others = self.set_aside_use_by_others(&definition, at.now);
         let old_uses = self.past_uses();
-        let predecessors = self.predecessors_for_take_over(&definition, has_permits, now);
-        self.redefine_from(&predecessors, definition, generation, version, now);
+        let predecessors = self.predecessors_for_take_over(&definition, has_permits, at.now);
+        self.redefine_from(&predecessors, definition, generation, at);
         let dropped_earlier = mem::take(&mut self.dropped_limits);
 
-        self.debit_changed_limits(&old_uses, &dropped_earlier, &predecessors, version, now);
+        self.debit_changed_limits(&old_uses, &dropped_earlier, &predecessors, at);
 
         // Remember the limits that have no successor, because a later change may bring them back.
         let dropped_now = old_uses
             .into_iter()
             .filter(|(old_index, _)| is_removed(*old_index, &predecessors))
             .map(|(_, past)| past);
-        self.remember_dropped_limits(dropped_now.chain(dropped_earlier), now);
-        self.restore_use_by_others(by_others, now);
+        self.remember_dropped_limits(dropped_now.chain(dropped_earlier), at.now);
+        self.restore_use_by_others(by_others, at.now);
     }
 
     /// For each limit of `definition`, the position of the old limit whose counters it inherits.
@@ -79,8 +79,7 @@ impl Limits {
         old_uses: &[(usize, PastUse)],
         dropped_earlier: &[PastUse],
         predecessors: &[Option<usize>],
-        version: LogVersion,
-        now: Stamp,
+        at: LogPoint,
     ) {
         let new = self.effective.clone();
         for (limit_index, (limit, &predecessor)) in new.limits.iter().zip(predecessors).enumerate() {
@@ -93,18 +92,20 @@ impl Limits {
             for (old_index, past) in old_uses {
                 let is_replaced = predecessor.is_none() && is_removed(*old_index, predecessors);
                 let lacks_use = if predecessor == Some(*old_index) {
-                    !past.counter_params().keeps_counters_for(self.counter_params(limit_index), version)
+                    !past
+                        .counter_params()
+                        .keeps_counters_for(self.counter_params(limit_index), at.log_version)
                 } else {
                     counts_against(&past.limit, limit, is_replaced)
                 };
                 if lacks_use {
-                    self.count_past_use(limit_index, past, version, now);
+                    self.count_past_use(limit_index, past, at);
                 }
             }
             for past in dropped_earlier {
                 let is_replaced = past.limit.name == limit.name;
                 if counts_against(&past.limit, limit, is_replaced) {
-                    self.count_past_use(limit_index, past, version, now);
+                    self.count_past_use(limit_index, past, at);
                 }
             }
         }

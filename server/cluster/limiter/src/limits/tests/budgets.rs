@@ -198,7 +198,7 @@ proptest! {
         remove_causes_of_overdraft(&mut log);
         for_each_transition(&log, |Transition { stamp, after, .. }| {
             for name in ["acme", "zeta"].map(|name| ResourceName::new(name).unwrap()) {
-                let Some(usage) = after.usage(stamp, &name, None, MAX_LISTED, MAX_LISTED) else { continue };
+                let Some(usage) = after.at(stamp).usage(&name, None, MAX_LISTED, MAX_LISTED) else { continue };
                 let definition = &usage.stored.resource;
                 let budgets = &usage.budgets;
                 for (limit, usage_of_limit) in definition.limits.iter().zip(&usage.limits) {

@@ -24,7 +24,7 @@ proptest! {
             let Some((acquire, grant)) = new_grant(command, result) else { return Ok(()) };
             let earlier = counter_usage(before, stamp, &acquire.resource);
             let later = counter_usage(after, stamp, &acquire.resource);
-            let definition = before.resource(stamp, &acquire.resource).unwrap().resource;
+            let definition = before.at(stamp).resource(&acquire.resource).unwrap().resource;
             // Skip shadow limits that had no room.
             for usage in grant.usage.iter().filter(|usage| !usage.would_deny) {
                 let limit = definition.limits.iter().find(|limit| limit.name == usage.limit).unwrap();
@@ -60,7 +60,7 @@ proptest! {
         if results[0].is_ok() {
             let mut original = counter_usage(&limiter, stamp, &name);
             let mut refunded = counter_usage(&after_refund, stamp, &name);
-            let resource = limiter.resource(stamp, &name).unwrap().resource;
+            let resource = limiter.at(stamp).resource(&name).unwrap().resource;
             exclude_late_call_margins(&resource, &mut original, &mut refunded);
             prop_assert_eq!(original, refunded);
             prop_assert_eq!(limiter.permits.table().len(), after_refund.permits.table().len());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use crate::{
-    limits::budgets::budget_of,
+    limits::budget_of,
     model::*,
     tests::{
         Transition, for_each_transition,
@@ -25,7 +25,7 @@ proptest! {
         let mut grants = GrantHistory::default();
         for_each_transition(&log, |Transition { before, stamp, command, result, .. }| {
             if let Some((acquire, grant)) = new_grant(command, result) {
-                let resource = before.resource(stamp, &acquire.resource).unwrap().resource;
+                let resource = before.at(stamp).resource(&acquire.resource).unwrap().resource;
                 grants.record_grant(&resource, &acquire, grant, stamp);
             }
             match (command, result) {

@@ -80,14 +80,13 @@ fn limit_name() -> LimitName {
 }
 
 fn apply(limiter: &mut Limiter, stamp: Stamp, command: &Command) -> CommandResult {
-    let mut results = Vec::new();
-    limiter.apply(stamp, std::slice::from_ref(command), &mut results);
+    let mut results = limiter.apply(stamp, std::slice::from_ref(command)).results;
     results.remove(0)
 }
 
 /// The amount in use in the resource's only counter.
 fn used(limiter: &Limiter, stamp: Stamp) -> u64 {
-    limiter.usage(stamp, &resource_name(), None, 1, 0).unwrap().limits[0].counters[0].used
+    limiter.at(stamp).usage(&resource_name(), None, 1, 0).unwrap().limits[0].counters[0].used
 }
 
 fn would_grant(limiter: &Limiter, stamp: Stamp, command: &Command) -> bool {
@@ -155,7 +154,7 @@ proptest! {
                     apply(&mut limiter, stamp, &Command::ResumeResource(resume)).unwrap();
                 }
                 Step::SetLimitAmount(amount) => {
-                    let generation = limiter.resource(stamp, &resource_name()).unwrap().generation;
+                    let generation = limiter.at(stamp).resource(&resource_name()).unwrap().generation;
                     let update = UpdateResource { resource: resource(kind, amount), generation, changes: String::new() };
                     let command = Command::from(update);
                     apply(&mut limiter, stamp, &command).unwrap();

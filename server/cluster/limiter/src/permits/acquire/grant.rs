@@ -1,14 +1,10 @@
-//! Applies a grant: debits every limit that has room, and stores the permit if its cost can be corrected or its
-//! lease renewed later.
+//! Applies a grant: debits every limit that has room, and stores the permit if its cost can be corrected or
+//! its lease renewed later.
 //!
-//! This file checks the cluster's bounds, and runs the steps in order: `new_permit.rs` decides when the permit
-//! ends, the limits are debited, and `reply.rs` builds the client's reply.
+//! This file checks the cluster's bounds, and runs the steps in order: `new_permit.rs` decides when the
+//! permit ends, the limits are debited, and `reply.rs` builds the client's reply.
 
-use super::{
-    DebitPlan,
-    new_permit::{NewPermit, needs_lease},
-    reply,
-};
+use super::{DebitPlan, new_permit::needs_lease, reply};
 use crate::{
     Limiter,
     apply::Events,
@@ -19,11 +15,13 @@ use crate::{
         Acquire, CommandError, CommandOutcome, CommandResult, Grant, LogVersion, PermitId, Stamp, TokenId,
         TokenQuota,
     },
-    permits::store::{
-        MAX_LEASED_IN_ALL, PermitTable,
-        fingerprint::Fingerprint,
-        record::Permit,
-        request_ids::{MAX_REQUEST_IDS, RememberedGrant},
+    permits::{
+        NewPermit, Permit, PermitTable,
+        store::{
+            MAX_LEASED_IN_ALL,
+            fingerprint::Fingerprint,
+            request_ids::{MAX_REQUEST_IDS, RememberedGrant},
+        },
     },
     resource::ResourceState,
 };

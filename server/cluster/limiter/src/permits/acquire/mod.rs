@@ -105,38 +105,6 @@ impl Limiter {
         }
     }
 
-    /// Implements [`Limiter::precheck`]: returns the denial or error for a request that needs no log entry,
-    /// or else `None`.
-    ///
-    /// Four outcomes debit nothing, but still need a log entry:
-    ///
-    /// * Any outcome for a resource that must first be created from its template, or updated after the
-    ///   template has changed.
-    /// * A retry that gets its earlier permit. Only the log proves that this node still leads and that the
-    ///   lease is still valid. The entry also records that the client has the permit, so that it is not
-    ///   released as undelivered.
-    /// * A cached result, because it may have been invalidated through another leader.
-    /// * An error for too many counters or leases, because only the grant detects it, after dropping idle
-    ///   counters.
-    pub(crate) fn precheck_acquire(
-        &self,
-        acquire: &Acquire,
-        among: RangeInclusive<u32>,
-        now: Stamp,
-    ) -> Option<CommandResult> {
-        match self.has_current_instances(acquire, now) {
-            Ok(true) => {}
-            // A resource must first be created from its template, or updated.
-            Ok(false) => return None,
-            Err(no_room_for_instance) => return Some(Err(no_room_for_instance)),
-        }
-        match self.decide(acquire, among, now, &mut DebitPlan::default()) {
-            Ok(Decision::Replay(_) | Decision::Share(_) | Decision::Grant) => None,
-            Ok(Decision::Deny(denial)) => Some(Ok(CommandOutcome::Denied(denial))),
-            Err(rejection) => Some(Err(rejection)),
-        }
-    }
-
     /// Decides the request. Its request id is checked first, so that a retry gets its permit even if the
     /// resource has since been changed.
     pub(crate) fn decide(

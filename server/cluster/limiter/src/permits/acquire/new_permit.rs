@@ -11,7 +11,10 @@ use crate::{
         Acquire, COALESCED_LEASE_DEFAULT, ClusterTime, CoalesceKey, Label, LogVersion, Nanos, PermitId,
         Resource,
     },
-    permits::store::record::{Debits, Permit, PermitSlots},
+    permits::{
+        Permit,
+        store::record::{Debits, PermitSlots},
+    },
 };
 
 /// A permit that is being granted. It collects the debits and the slots for the permit's record.

@@ -3,11 +3,11 @@
 
 use smallvec::SmallVec;
 
-use super::{DebitPlan, new_permit::NewPermit};
+use super::DebitPlan;
 use crate::{
     limits::Demand,
     model::{Grant, LimitKind, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
-    permits::store::record::PermitSlot,
+    permits::{NewPermit, PermitSlot},
     resource::ResourceState,
 };
 

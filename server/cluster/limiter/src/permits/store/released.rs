@@ -4,10 +4,10 @@
 
 use minicbor::{Decode, Encode};
 
-use super::record::Permit;
 use crate::{
     collections::{CowMap, StaticDefault},
     model::{Label, PermitId, TokenId},
+    permits::Permit,
 };
 
 /// The maximum number of released permits that a resource remembers. The oldest is evicted first. Documented

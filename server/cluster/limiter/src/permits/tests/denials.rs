@@ -44,7 +44,13 @@ proptest! {
     #[test]
     fn the_precheck_of_a_command_rejects_it_with_the_same_result_as_applying_it(log in random_log(any_command(), 40)) {
         for_each_transition(&log, |Transition { before, stamp, command, result, .. }| {
-            let predicted_refusal = before.precheck(stamp, command);
+            let predicted_refusal = match command {
+                Command::Acquire(acquire) => before.at(stamp).denial_or_error(acquire),
+                Command::AcquireFrom { acquire, alternative } => {
+                    before.at(stamp).denial_or_error_among(acquire, *alternative..=*alternative)
+                }
+                _ => None,
+            };
             match predicted_refusal {
                 Some(refused) => prop_assert_eq!(&refused, result),
                 None if permit_request(command).is_some() => prop_assert!(
@@ -71,7 +77,7 @@ proptest! {
 
             // A retry exactly on time is granted.
             let (_, on_time) = apply_to_copy(before, stamp.after(retry_after), std::slice::from_ref(command));
-            let resource = permit_request(command).and_then(|acquire| before.resource(stamp, &acquire.resource));
+            let resource = permit_request(command).and_then(|acquire| before.at(stamp).resource(&acquire.resource));
             // A budget's schedule can make `retry_after` an underestimate.
             let has_schedule = |budget: &Budget| budget.schedule.is_some();
             let is_scheduled = resource.is_some_and(|stored| stored.resource.budgets.iter().any(has_schedule));

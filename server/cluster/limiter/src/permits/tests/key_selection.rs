@@ -25,7 +25,7 @@ proptest! {
             if !accepts_any_key {
                 return Ok(());
             }
-            let resource = before.resource(stamp, &acquire.resource).unwrap().resource;
+            let resource = before.at(stamp).resource(&acquire.resource).unwrap().resource;
             // Shadow limits can decide too, which a golden script shows.
             let per_key = || resource.limits.iter().filter(|limit| limit.scope == Scope::Key && applies(limit, &acquire));
             if per_key().next().is_some() && per_key().all(|limit| limit.shadow) {
@@ -72,7 +72,7 @@ fn headroom(
     acquire: &Acquire,
     key: &Label,
 ) -> Fraction {
-    let usage = limiter.usage(stamp, &resource.name, None, MAX_LISTED, MAX_LISTED).unwrap();
+    let usage = limiter.at(stamp).usage(&resource.name, None, MAX_LISTED, MAX_LISTED).unwrap();
     let mut smallest = Fraction { available: 1, amount: 1 };
     for (limit, limit_usage) in resource.limits.iter().zip(usage.limits) {
         if limit.scope != Scope::Key || limit.shadow || !applies(limit, acquire) {

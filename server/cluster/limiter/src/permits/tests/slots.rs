@@ -63,7 +63,7 @@ impl SlotModel {
         prop_assert_eq!(grant.lease.is_none(), grant.slots.is_empty());
         let Some(lease) = grant.lease else { return Ok(()) };
         prop_assert_eq!(self.lease_ends.insert(grant.permit, now + lease), None, "granted twice");
-        let definition = limiter.resource(limiter.now(), &acquire.resource).unwrap().resource;
+        let definition = limiter.view().resource(&acquire.resource).unwrap().resource;
         for slot in &grant.slots {
             let limit = definition.limits.iter().find(|limit| limit.name == slot.limit).unwrap();
             let scope_value = match limit.scope {

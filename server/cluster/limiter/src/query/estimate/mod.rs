@@ -31,12 +31,12 @@ use self::{
     crowd::take_crowd,
     simulation::Simulation,
 };
+use super::View;
 use crate::{
-    Limiter,
     limits::operations,
     model::{
-        Acquire, Command, CommandError, Label, Nanos, QueuedAhead, ResourceName, Stamp, StepEstimate,
-        Violation, Work, WorkEstimate, WorkRejection, WorkStep,
+        Acquire, CommandError, Label, Nanos, QueuedAhead, ResourceName, Stamp, StepEstimate, Violation, Work,
+        WorkEstimate, WorkRejection, WorkStep,
     },
 };
 
@@ -48,8 +48,8 @@ const CHUNKS: u64 = 2000;
 /// further is pointless, because quotas and calendars will have changed by then.
 pub const HORIZON: Nanos = Nanos::from_secs(400 * 24 * 3600);
 
-impl Limiter {
-    /// Estimates how long the work would take if it began at `stamp`, behind the requests that already wait
+impl View<'_> {
+    /// Estimates how long the work would take if it began, behind the requests that already wait
     /// (`ahead`). Does not change the state.
     ///
     /// # Errors
@@ -57,27 +57,22 @@ impl Limiter {
     /// Fails if a resource does not exist, or a step is invalid for it, such as with an unknown key or
     /// dimension or a missing consumer. A call that is too large for a limit is not an error: the estimate
     /// marks its step as impossible.
-    pub fn estimate(
-        &self,
-        stamp: Stamp,
-        work: &Work,
-        ahead: &[QueuedAhead],
-    ) -> Result<WorkEstimate, WorkRejection> {
-        let now = self.now().max(stamp);
+    pub fn estimate(&self, work: &Work, ahead: &[QueuedAhead]) -> Result<WorkEstimate, WorkRejection> {
+        let now = self.now;
         let mut steps = vec![StepEstimate::default(); work.steps.len()];
         for name in distinct_resources(work) {
             let step_indexes: Vec<usize> =
                 (0..work.steps.len()).filter(|index| work.steps[*index].resource == *name).collect();
             let waiting: Vec<&QueuedAhead> = ahead.iter().filter(|ahead| ahead.resource == *name).collect();
-            let Some(state) = self.up_to_date_state(name) else {
+            let Some(state) = self.limiter.up_to_date_state(name) else {
                 let step = u32::try_from(step_indexes[0]).unwrap_or(u32::MAX);
                 return Err(WorkRejection { step, rejection: CommandError::ResourceNotFound });
             };
             // Store the resource in a copy of the limiter, because it may be an instance that its template
             // has not created yet.
-            let mut copy = self.clone();
+            let mut copy = self.limiter.clone();
             copy.store_resource(state.into_owned());
-            copy.estimate_resource(work, &step_indexes, &waiting, now, &mut steps)?;
+            copy.at(now).estimate_resource(work, &step_indexes, &waiting, &mut steps)?;
         }
         Ok(combine_steps(steps, now))
     }
@@ -88,18 +83,18 @@ impl Limiter {
         work: &Work,
         step_indexes: &[usize],
         ahead: &[&QueuedAhead],
-        now: Stamp,
         estimates: &mut [StepEstimate],
     ) -> Result<(), WorkRejection> {
+        let now = self.now;
         let Some(first_step) = step_indexes.first().map(|index| &work.steps[*index]) else { return Ok(()) };
         let mut groups = Vec::new();
         for index in step_indexes {
-            let group = self.build_group(work, &work.steps[*index], now);
+            let group = self.build_group(work, &work.steps[*index]);
             let step = u32::try_from(*index).unwrap_or(u32::MAX);
             groups.push(group.map_err(|rejection| WorkRejection { step, rejection })?);
         }
 
-        let Some(mut simulation) = Simulation::start(self, &first_step.resource, work, now) else {
+        let Some(mut simulation) = Simulation::start(self.limiter, &first_step.resource, work, now) else {
             return Ok(());
         };
 
@@ -124,9 +119,9 @@ impl Limiter {
     }
 
     /// Validates one step of the work, and builds the group of calls that simulates it.
-    fn build_group(&self, work: &Work, step: &WorkStep, now: Stamp) -> Result<CallGroup, CommandError> {
-        let state = self.resources.get(&step.resource).ok_or(CommandError::ResourceNotFound)?;
-        let problem = self.why_never_granted(work, step, now)?;
+    fn build_group(&self, work: &Work, step: &WorkStep) -> Result<CallGroup, CommandError> {
+        let state = self.limiter.resources.get(&step.resource).ok_or(CommandError::ResourceNotFound)?;
+        let problem = self.why_never_granted(work, step)?;
         let mut call = single_request(step, &work.consumer, Label::default());
         // Make the cost explicit, because several calls are simulated as one request with their total cost.
         call.cost = operations::cost(state.definition(), &call);
@@ -139,18 +134,13 @@ impl Limiter {
     /// Returns the reason if a single call of this step of the planned work could never be granted. To
     /// distinguish an oversized call from an invalid one, it also tries the same call with the minimum cost
     /// and amounts.
-    fn why_never_granted(
-        &self,
-        work: &Work,
-        step: &WorkStep,
-        now: Stamp,
-    ) -> Result<Option<String>, CommandError> {
+    fn why_never_granted(&self, work: &Work, step: &WorkStep) -> Result<Option<String>, CommandError> {
         // Limits per subject require a subject, but any value will do.
         let subject = Label::new("any").expect("the constant is a valid label");
         let call = single_request(step, &work.consumer, subject);
         let amounts = call.amounts.iter().map(|(dimension, amount)| (dimension.clone(), (*amount).min(1)));
         let smallest_call = Acquire { cost: 1, amounts: amounts.collect(), ..call.clone() };
-        let error_of = |call: Acquire| self.precheck(now, &Command::from(call)).and_then(Result::err);
+        let error_of = |call: Acquire| self.denial_or_error(&call).and_then(Result::err);
         match (error_of(smallest_call), error_of(call)) {
             (_, None) => Ok(None),
             // Even the smallest call is invalid, so the step itself is wrong.

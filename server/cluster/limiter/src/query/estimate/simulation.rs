@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     Limiter,
+    apply::LogPoint,
     catalog::Resources,
     model::{
         Acquire, Command, CommandError, CommandOutcome, Label, Limit, Nanos, Resource, ResourceName, Scope,
@@ -152,13 +153,11 @@ impl<'a> Simulation<'a> {
         scaled
             .limits
             .extend(bypassed.into_iter().filter(is_simulated).map(|limit| Limit { shadow: true, ..limit }));
-        let log_version = self.scaled_limiter.log_version();
+        let at = LogPoint { now, ..self.scaled_limiter.log_point() };
         if let Some(state) = self.scaled_limiter.resources.get_mut(self.name) {
             // Install the scaled limits. The copy needs no generation (revision number).
             let generation = 0;
-            state.redefine(&Permits::default(), now, |limits| {
-                limits.redefine(scaled, generation, log_version, now)
-            });
+            state.redefine(&Permits::default(), now, |limits| limits.redefine(scaled, generation, at));
         }
     }
 
@@ -173,8 +172,11 @@ impl<'a> Simulation<'a> {
     }
 
     fn is_chunk_invalid(&self, group: &CallGroup) -> bool {
-        let request = Command::from(group.as_one_request(group.chunk_size));
-        matches!(self.scaled_limiter.precheck(self.now, &request), Some(Err(CommandError::Invalid(_))))
+        let request = group.as_one_request(group.chunk_size);
+        matches!(
+            self.scaled_limiter.at(self.now).denial_or_error(&request),
+            Some(Err(CommandError::Invalid(_)))
+        )
     }
 
     /// Finds the slots that the calls need: one pool of slots for each concurrency limit that applies.
@@ -261,8 +263,8 @@ impl<'a> Simulation<'a> {
 
     /// Acquires and releases one permit for all `calls` on the copy of the limiter.
     fn debit_rate_limits(&mut self, group: &CallGroup, calls: u64) -> Result<(), Impossible> {
-        let mut answers = Vec::new();
-        self.scaled_limiter.apply(self.now, &[Command::from(group.as_one_request(calls))], &mut answers);
+        let mut answers =
+            self.scaled_limiter.apply(self.now, &[Command::from(group.as_one_request(calls))]).results;
         match answers.pop() {
             Some(Err(rejection)) => {
                 // The request was rejected because a limit per key, consumer or subject already has its

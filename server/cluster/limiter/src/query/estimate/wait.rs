@@ -10,7 +10,7 @@ use super::{
     simulation::Simulation,
     slots::SlotPool,
 };
-use crate::model::{Command, CommandOutcome, Denial, DenialReason, LimitKind, Nanos, Stamp};
+use crate::model::{Acquire, CommandOutcome, Denial, DenialReason, LimitKind, Nanos, Stamp};
 
 /// The maximum number of rounds in the search for a time at which both rate limits and slots have room.
 const ROUNDS_MAX: usize = 64;
@@ -39,7 +39,7 @@ impl Simulation<'_> {
     /// The cause can change during a wait. For example, a wait may begin because a token bucket is empty, and
     /// continue because a budget is outside its scheduled hours.
     pub fn bottleneck_at(&self, middle: Stamp, group: &CallGroup) -> Option<Bottleneck> {
-        let request = Command::from(group.as_one_request(1));
+        let request = group.as_one_request(1);
         // If the call is impossible at that time, the caller keeps the cause from the start of the wait.
         self.wait_for_limits(&request, middle).ok()?.bottleneck
     }
@@ -100,7 +100,7 @@ impl Simulation<'_> {
 
     /// How long until this many calls can be granted together.
     pub fn wait(&self, group: &CallGroup, calls: u64) -> Result<Wait, Impossible> {
-        let acquire = Command::from(group.as_one_request(calls));
+        let acquire = group.as_one_request(calls);
         let slots = group.slots_for(calls);
         let mut total = Nanos::ZERO;
         let mut longest = Wait::NONE;
@@ -123,7 +123,7 @@ impl Simulation<'_> {
     fn longest_wait_at(
         &self,
         at: Stamp,
-        acquire: &Command,
+        acquire: &Acquire,
         slots: u64,
         group: &CallGroup,
     ) -> Result<Wait, Impossible> {
@@ -143,9 +143,9 @@ impl Simulation<'_> {
         let now = self.now.cluster;
         let has_free_slots =
             |pool: &usize| self.pools[*pool].earliest(slots, group.call_duration, now) == Some(now);
-        // `refuse` is a dry run, which returns `None` if the request would be granted.
+        // `denial_or_error` returns `None` if the request would be granted.
         group.pools.iter().all(has_free_slots)
-            && self.scaled_limiter.precheck(self.now, &Command::from(group.as_one_request(calls))).is_none()
+            && self.scaled_limiter.at(self.now).denial_or_error(&group.as_one_request(calls)).is_none()
     }
 
     fn is_sliding_window(&self, wait: &Wait) -> bool {
@@ -154,10 +154,9 @@ impl Simulation<'_> {
         limits.any(|limit| Some(&limit.name) == name && matches!(limit.kind, LimitKind::SlidingWindow(_)))
     }
 
-    /// How long after `at` the simulated limiter would grant the request, ignoring slots. `refuse` is a dry
-    /// run that returns the denial or error, or `None` if the request would be granted.
-    fn wait_for_limits(&self, acquire: &Command, at: Stamp) -> Result<Wait, Impossible> {
-        match self.scaled_limiter.precheck(at, acquire) {
+    /// How long after `at` the simulated limiter would grant the request, ignoring slots.
+    fn wait_for_limits(&self, acquire: &Acquire, at: Stamp) -> Result<Wait, Impossible> {
+        match self.scaled_limiter.at(at).denial_or_error(acquire) {
             Some(Ok(CommandOutcome::Denied(denial))) => match denial.retry_after {
                 Some(span) => Ok(Wait { span: span.max(Nanos(1)), bottleneck: Bottleneck::of(&denial) }),
                 None => Err(self.explain_endless_denial(&denial)),

@@ -9,8 +9,8 @@ mod unnamed;
 use std::borrow::Cow;
 
 use self::letter_case::meant_operation;
+use super::View;
 use crate::{
-    Limiter,
     limits::{is_known, suggest_correction},
     model::{Label, Resource, ResourceName, UnknownOperations, glob::matches},
 };
@@ -33,13 +33,13 @@ pub enum Spelling {
     Unknown(Option<Label>),
 }
 
-impl Limiter {
+impl View<'_> {
     /// Compares an operation with those that the resource knows.
     pub fn spelling(&self, resource: &ResourceName, operation: &Label) -> Spelling {
         if operation.is_empty() {
             return Spelling::Accepted;
         }
-        match self.state_or_template(resource) {
+        match self.limiter.state_or_template(resource) {
             Some(state) => Spelling::of(state.definition(), operation),
             None => Spelling::Accepted,
         }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Limiter,
     limits::request,
     model::{Acquire, DefaultLabels, Label, Limit, Resource, UnknownOperations, glob::matches},
+    query::View,
 };
 
-impl Limiter {
+impl View<'_> {
     /// The labels under which a call counts if its operation selects no limit. `by_vendor` has the presets'
     /// defaults. `None` also if these labels would make the call invalid, or let it escape a limit.
     pub fn default_labels<'d>(
@@ -19,7 +19,7 @@ impl Limiter {
         by_vendor: &'d BTreeMap<String, DefaultLabels>,
         call: &Acquire,
     ) -> Option<&'d DefaultLabels> {
-        let resource = self.state_or_template(&call.resource)?.limits.written_definition();
+        let resource = self.limiter.state_or_template(&call.resource)?.limits.written_definition();
         let default = by_vendor.get(resource.feedback.vendor.as_str())?;
         if !is_unnamed(resource, &call.operation) || !resource.selects(default.operation.as_str()) {
             return None;

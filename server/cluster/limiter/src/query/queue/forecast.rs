@@ -9,19 +9,15 @@ use std::{
     ops::{Add, Sub},
 };
 
-use super::{
-    line::WaitLine,
-    preview::Passage,
-    turns::{UrgentTraffic, has_turns},
-};
+use super::turns::has_turns;
 use crate::{
-    Limiter,
     call::{CallLabels, candidates},
     limits::{BudgetContext, Claim, Demand, budget_of, operations},
     model::{
         Acquire, Budget, CallScope, CircuitState, Denial, DenialReason, Label, Limit, LimitKind, LimitName,
         Nanos, PaceStatus, Scope, Stamp,
     },
+    query::{Passage, UrgentTraffic, View, WaitLine},
     resource::ResourceState,
 };
 
@@ -61,27 +57,26 @@ struct Blockage {
     pace: Option<PaceStatus>,
 }
 
-impl Limiter {
+impl<'a> View<'a> {
     /// Returns the forecast for a request at its resource with the index `alternative`, or `None` if the
     /// request is invalid or nothing blocks it.
     ///
     /// `is_contested` says whether other requests wait in a line. `call_time` is the mean duration of the
     /// resource's recent calls.
-    pub fn forecast<'a>(
-        &'a self,
-        stamp: Stamp,
+    pub fn forecast(
+        &self,
         acquire: &'a Acquire,
         alternative: u32,
         urgent: UrgentTraffic,
         is_contested: impl Fn(&WaitLine) -> bool,
         call_time: Option<Nanos>,
     ) -> Option<Forecast<'a>> {
-        let blockage = match self.preview(stamp, acquire, alternative, urgent).ok()? {
+        let blockage = match self.preview(acquire, alternative, urgent).ok()? {
             Ok(passages) => Blockage::despite_room(passages, is_contested)?,
-            Err(denial) => Blockage::of_denial(self.obstacle(stamp, &denial, acquire).line, denial),
+            Err(denial) => Blockage::of_denial(self.obstacle(&denial, acquire).line, denial),
         };
         let choice = acquire.choice(alternative)?;
-        let state = self.resources.get(&choice.resource)?;
+        let state = self.limiter.resources.get(&choice.resource)?;
         Some(Forecast {
             state,
             cost: operations::cost(state.definition(), &choice),
@@ -94,7 +89,7 @@ impl Limiter {
             blockage,
             takes_turns: self.takes_turns(acquire),
             call_time,
-            now: self.now.max(stamp),
+            now: self.now,
         })
     }
 }

@@ -3,14 +3,14 @@
 //! The leader's queue uses the result to
 //! decide which waiting requests to check again.
 
-use super::line::{WaitLine, with_any_key};
+use super::line::with_any_key;
 use crate::{
-    Limiter,
     call::CallLabels,
     limits::{LimitId, LimitState, was_answered},
     model::{
         CallOutcome, CallScope, Command, Label, PermitId, Release, Report, ResourceName, Scope, VendorAnswer,
     },
+    query::{View, WaitLine},
     resource::ResourceState,
 };
 
@@ -32,7 +32,7 @@ struct PossibleEffects {
     pace: bool,
 }
 
-impl Limiter {
+impl View<'_> {
     /// The wait lines that the command may unblock. Call this before the command is applied.
     ///
     /// For a resource with keys, the result always includes the lines of requests that accept any key. Such a
@@ -72,8 +72,8 @@ impl Limiter {
     /// The lines that a command about this permit may unblock. `None` if the permit or its resource is no
     /// longer stored.
     fn freed_by_permit(&self, id: PermitId, may_change: PossibleEffects) -> Option<Freed> {
-        let permit = self.permits.get(id)?;
-        let state = self.resources.get(&permit.resource)?;
+        let permit = self.limiter.permits.get(id)?;
+        let state = self.limiter.resources.get(&permit.resource)?;
         let caller = CallLabels::from_permit(permit);
 
         let mut lines = Vec::new();
@@ -108,9 +108,9 @@ impl Limiter {
     /// A report about a circuit breaker's test call can allow another test call, or close the circuit. A
     /// report can also change the reduced rate that applies after a vendor's refusal.
     fn freed_by_report(&self, report: &Report) -> Option<Freed> {
-        let state = self.resources.get(&report.resource)?;
+        let state = self.limiter.resources.get(&report.resource)?;
         let Report { operation, key, consumer, subject, endpoint, .. } = report;
-        let caller = match report.permit.and_then(|id| self.permits.get(id)) {
+        let caller = match report.permit.and_then(|id| self.limiter.permits.get(id)) {
             Some(permit) => CallLabels::from_permit(permit).or_endpoint(endpoint),
             None => CallLabels { operation, key, consumer, subject, endpoint },
         };

@@ -1,27 +1,25 @@
-//! Gives the leader's waiting queue (crate `tollgate-queue`) its settings, and the key by which it groups
-//! requests.
+//! Answers the leader's waiting queue (crate `tollgate-queue`). This file has its settings, and the key by
+//! which it groups requests.
 //!
 //! Requests with equal [`BlockingKey`]s are blocked by the same things. For example, two searches for one
-//! subject use the same counters, so the second queues behind the first. Nothing here changes the replicated
-//! state.
+//! subject use the same counters, so the second queues behind the first.
 
+mod capacity;
 pub(super) mod forecast;
 pub(super) mod freed;
-mod grant_bound;
-mod idle_loss;
 pub(super) mod line;
 pub(super) mod obstacle;
 pub(super) mod preview;
+pub(super) mod request;
 pub(super) mod turns;
-mod unprobed;
 
+use super::View;
 use crate::{
-    Limiter,
     call::CallLabels,
     limits::{budget_of, operations},
     model::{
-        Acquire, Budget, CallId, CallScope, CallShapes, CoalesceKey, CommandResult, DenialReason, Label,
-        Nanos, Queueing, Resource, ResourceName, Scope, Stamp,
+        Acquire, Budget, CallId, CallScope, CallShapes, CoalesceKey, DenialReason, Label, Queueing, Resource,
+        ResourceName, Scope,
     },
 };
 
@@ -70,7 +68,7 @@ impl BlockingKey {
     }
 }
 
-impl Limiter {
+impl<'a> View<'a> {
     /// Computes the request's [`BlockingKey`], which identifies everything that can block it. A consumer's
     /// requests with the same blocking key queue behind one another. Returns an empty blocking key if the
     /// resource does not exist.
@@ -78,9 +76,11 @@ impl Limiter {
     /// `alternative` selects the resource: 0 is the request's own, and 1 its first alternative.
     pub fn blocking_key(&self, acquire: &Acquire, alternative: u32) -> BlockingKey {
         let Some(acquire) = acquire.choice(alternative) else { return BlockingKey::default() };
-        let Some(state) = self.resources.get(&acquire.resource) else { return BlockingKey::default() };
+        let Some(state) = self.limiter.resources.get(&acquire.resource) else {
+            return BlockingKey::default();
+        };
         let counters = enforced_counters(state.definition(), &acquire);
-        let coalesce_key = self.team_coalesce_key(&acquire);
+        let coalesce_key = self.limiter.team_coalesce_key(&acquire);
         let caller = CallLabels::from_request(&acquire, &acquire.key);
         BlockingKey {
             key: acquire.key.clone(),
@@ -91,21 +91,15 @@ impl Limiter {
         }
     }
 
-    /// Like [`Limiter::precheck`], but takes a request instead of a command. Returns the denial or error if
-    /// the request would fail.
-    pub fn denial_or_error(&self, stamp: Stamp, acquire: &Acquire) -> Option<CommandResult> {
-        self.precheck_acquire(acquire, acquire.choices(), self.now.max(stamp))
-    }
-
     /// The reason that names the request's circuit, if that circuit is not closed.
-    pub fn open_circuit(&self, stamp: Stamp, acquire: &Acquire) -> Option<DenialReason> {
-        let state = self.resources.get(&acquire.resource)?;
-        state.health.open_circuit(state.definition(), acquire, self.now.max(stamp).cluster)
+    pub fn open_circuit(&self, acquire: &Acquire) -> Option<DenialReason> {
+        let state = self.limiter.resources.get(&acquire.resource)?;
+        state.health.open_circuit(state.definition(), acquire, self.now.cluster)
     }
 
     /// The resource's queueing settings, and the state on which each request's [`BlockingKey`] depends.
     pub fn queueing(&self, name: &ResourceName) -> Option<(Queueing, Grouping)> {
-        let state = self.resources.get(name)?;
+        let state = self.limiter.resources.get(name)?;
         let grouping =
             Grouping { generation: state.limits.generation(), grouping_fields: state.health.grouping() };
         Some((state.definition().queueing, grouping))
@@ -118,16 +112,8 @@ impl Limiter {
     }
 
     /// The budget of the resource that the consumer belongs to.
-    pub fn budget(&self, name: &ResourceName, consumer: &Label) -> Option<&Budget> {
-        self.definition(name).and_then(|resource| budget_of(resource, consumer))
-    }
-
-    /// Caps the total wait of a retry whose endpoint is *broken*: it keeps failing while the vendor's other
-    /// endpoints work. A longer wait would keep the worker from making calls that can succeed. Returns `None`
-    /// if no cap applies.
-    pub fn wait_max(&self, stamp: Stamp, acquire: &Acquire) -> Option<Nanos> {
-        let state = self.resources.get(&acquire.resource)?;
-        state.health.wait_max(state.definition(), acquire, self.now.max(stamp).cluster)
+    pub fn budget(&self, name: &ResourceName, consumer: &Label) -> Option<&'a Budget> {
+        self.limiter.definition(name).and_then(|resource| budget_of(resource, consumer))
     }
 }
 

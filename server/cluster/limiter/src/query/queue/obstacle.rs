@@ -4,9 +4,7 @@
 //! A request at a shut gate waits in `WaitLine::Throttled`
 //! for a circuit breaker, a reduced rate or the pause of a group of calls, and otherwise in `WaitLine::Gate`.
 
-use super::line::WaitLine;
 use crate::{
-    Limiter,
     call::CallLabels,
     health::Gate,
     limits::budget_of,
@@ -15,6 +13,7 @@ use crate::{
         Nanos, Resource, Scope, Stamp,
     },
     permits::{DebitPlan, choose_key, is_sooner},
+    query::{View, WaitLine},
     resource::ResourceState,
 };
 
@@ -33,15 +32,14 @@ pub struct Obstacle {
     pub frees_in: Option<Nanos>,
 }
 
-impl Limiter {
-    /// For a request that this limiter denied at the time `stamp`, returns its wait line, and when that line
-    /// may be unblocked.
-    pub fn obstacle(&self, stamp: Stamp, denial: &Denial, acquire: &Acquire) -> Obstacle {
+impl View<'_> {
+    /// See [`RequestView::obstacle`](crate::RequestView::obstacle).
+    pub(super) fn obstacle(&self, denial: &Denial, acquire: &Acquire) -> Obstacle {
         // Handle a retry that waits for earlier attempts of its call to free their slots. Only retries have a
         // `call_id`.
         if let Some(call) = acquire.call_id
             && denial.reason == DenialReason::CallUnderWay
-            && let Some(wait) = self.retry_waits_for(acquire, self.now.max(stamp).cluster)
+            && let Some(wait) = self.limiter.retry_waits_for(acquire, self.now.cluster)
         {
             return Obstacle { line: WaitLine::Retry { call }, frees_in: Some(wait) };
         }
@@ -51,8 +49,8 @@ impl Limiter {
         let mut obstacle = self.basic_obstacle(denial, acquire);
         let is_key_unavailable =
             matches!(&obstacle.line, WaitLine::Gate { budget: None, .. } | WaitLine::Throttled { .. });
-        let Some(state) = self.resources.get(&acquire.resource) else { return obstacle };
-        let now = self.now.max(stamp);
+        let Some(state) = self.limiter.resources.get(&acquire.resource) else { return obstacle };
+        let now = self.now;
         let accepts_any_key = acquire.key.is_empty();
         if is_key_unavailable && accepts_any_key {
             obstacle = self.obstacle_for_any_key(state, acquire, now, obstacle);
@@ -97,7 +95,7 @@ impl Limiter {
             // This key is available. Find the limit that denies it, and keep the line with the shortest wait.
             let request_for_key = Acquire { key: key.clone(), ..acquire.clone() };
             if let Err(denial) =
-                choose_key(state, &request_for_key, self.log_version, now, &mut DebitPlan::default())
+                choose_key(state, &request_for_key, self.limiter.log_version, now, &mut DebitPlan::default())
                 && soonest_denial.as_ref().is_none_or(|soonest_denial| is_sooner(&denial, soonest_denial))
             {
                 line = self.basic_obstacle(&denial, acquire).line;
@@ -111,7 +109,7 @@ impl Limiter {
     /// that accept any key.
     fn basic_obstacle(&self, denial: &Denial, acquire: &Acquire) -> Obstacle {
         if denial.reason == DenialReason::CallUnderWay
-            && let Some(key) = self.team_coalesce_key(acquire)
+            && let Some(key) = self.limiter.team_coalesce_key(acquire)
         {
             return Obstacle { line: WaitLine::Call { key }, frees_in: denial.retry_after };
         }
@@ -165,7 +163,7 @@ impl Limiter {
     /// with those of its budget. If the budget reserves a part of the limit, the request waits in the
     /// budget's line, because requests ahead of it in the shared line would keep it from using that reserve.
     fn limit_or_share_obstacle(&self, acquire: &Acquire, exhausted: &ExhaustedLimit) -> Obstacle {
-        let resource = self.definition(&acquire.resource);
+        let resource = self.limiter.definition(&acquire.resource);
         let budget = resource.and_then(|resource| budget_of(resource, &acquire.consumer));
         let budget_with_reserve = budget.filter(|budget| {
             let mut shares = budget.shares.iter();
@@ -182,7 +180,7 @@ impl Limiter {
         exhausted: &ExhaustedLimit,
         budget: Option<BudgetName>,
     ) -> Obstacle {
-        let resource = self.definition(&acquire.resource);
+        let resource = self.limiter.definition(&acquire.resource);
         let is_by_key = resource.is_some_and(|resource| counts_by_key(resource, &exhausted.limit));
         let any_key = is_by_key && acquire.key.is_empty();
         let scope_value = if any_key { Label::default() } else { exhausted.scope_value.clone() };

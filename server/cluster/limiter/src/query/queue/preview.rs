@@ -7,16 +7,13 @@
 
 use smallvec::SmallVec;
 
-use super::{
-    line::{WaitLine, with_any_key},
-    turns::{self, UrgentTraffic},
-};
+use super::{line::with_any_key, turns};
 use crate::{
-    Limiter,
     call::CallLabels,
     limits::{BudgetContext, Claim, Demand, operations},
     model::{Acquire, CallScope, CommandError, Denial, Label, Nanos, Scope, Stamp},
     permits::{DebitPlan, Decision},
+    query::{UrgentTraffic, View, WaitLine},
     resource::ResourceState,
 };
 
@@ -33,30 +30,21 @@ pub struct Passage {
     /// wait line for all consumers.
     pub covered_in: Option<Nanos>,
     /// The time until the request's turn at this limit. Zero unless the request [takes
-    /// turns](Limiter::takes_turns).
+    /// turns](View::takes_turns).
     pub turn_in: Nanos,
 }
 
-impl Limiter {
-    /// Computes what would happen to a request at the time `stamp`, without changing any state. `alternative`
-    /// selects the resource: 0 is the request's own.
-    ///
-    /// Returns either the denial, or the amounts of capacity that a grant would use. That list is empty for a
-    /// retry of a granted request, and for a request that gets a cached result.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error with which the request would be rejected.
-    pub fn preview(
+impl View<'_> {
+    /// See [`RequestView::preview`](crate::RequestView::preview).
+    pub(super) fn preview(
         &self,
-        stamp: Stamp,
         acquire: &Acquire,
         alternative: u32,
         urgent: UrgentTraffic,
     ) -> Result<Result<Vec<Passage>, Denial>, CommandError> {
-        let now = self.now.max(stamp);
+        let now = self.now;
         let mut plan = DebitPlan::default();
-        match self.decide(acquire, alternative..=alternative, now, &mut plan)? {
+        match self.limiter.decide(acquire, alternative..=alternative, now, &mut plan)? {
             Decision::Deny(denial) => Ok(Err(denial)),
             Decision::Replay(_) | Decision::Share(_) => Ok(Ok(Vec::new())),
             Decision::Grant => Ok(Ok(self.planned_passages(acquire, alternative, &plan, urgent, now))),
@@ -74,7 +62,7 @@ impl Limiter {
         now: Stamp,
     ) -> Vec<Passage> {
         let Some(choice) = acquire.choice(alternative) else { return Vec::new() };
-        let Some(state) = self.resources.get(&choice.resource) else { return Vec::new() };
+        let Some(state) = self.limiter.resources.get(&choice.resource) else { return Vec::new() };
         let cost = operations::cost(state.definition(), &choice);
         let caller = CallLabels::from_request(&choice, &plan.key);
         let throttled = throttled_passages(state, &caller, cost, now);

@@ -6,9 +6,9 @@
 //! outage begins.
 
 use crate::{
-    Limiter,
     limits::{Counters, Demand},
     model::{Acquire, Limit, Nanos, Priority, ResourceName, Stamp},
+    query::View,
     resource::ResourceState,
 };
 
@@ -29,10 +29,10 @@ pub enum UrgentTraffic {
     Absent,
 }
 
-impl Limiter {
+impl View<'_> {
     /// The longest period of the resource's windows that have turns and are in use.
     pub fn period_of_used_windows(&self, resource: &ResourceName) -> Option<Nanos> {
-        let state = self.resources.get(resource)?;
+        let state = self.limiter.resources.get(resource)?;
         let is_used = |index: usize| {
             let Counters::Rate(counters) = &state.limits.states()[index].counters else { return false };
             counters.iter().any(|(_, counter)| counter.used(state.limits.counter_params(index), self.now) > 0)
@@ -50,6 +50,7 @@ impl Limiter {
         acquire.priority == Priority::Low
             && acquire.alternatives.is_empty()
             && self
+                .limiter
                 .definition(&acquire.resource)
                 .is_some_and(|resource| resource.limits.iter().any(has_turns))
     }

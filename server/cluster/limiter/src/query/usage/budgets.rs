@@ -6,10 +6,10 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::{
-    Limiter,
     counter::{CounterParams, RateCounter, Slots, aligned_with_limit, parts_per_unit},
     limits::{Counters, LimitState, Scoped, Share, budget_of},
     model::{Budget, BudgetFigures, BudgetUse, ConsumerFigures, ConsumerUse, Label, Nanos, Scope, Stamp},
+    query::View,
     resource::ResourceState,
 };
 
@@ -32,7 +32,7 @@ impl<'a> UseTable<'a> {
     }
 }
 
-impl Limiter {
+impl<'a> View<'a> {
     /// The consumers that currently use the resource, with their use of each limit.
     pub(crate) fn consumers(&self, state: &ResourceState, now: Stamp) -> Vec<ConsumerFigures> {
         let mut table = UseTable { limit_count: state.limits.states().len(), by_consumer: BTreeMap::new() };
@@ -50,8 +50,8 @@ impl Limiter {
 
     /// Adds to `table` each slot of the limit at `limit_index` that is still taken, under the consumer of its
     /// permit.
-    fn add_slot_uses<'a>(
-        &'a self,
+    fn add_slot_uses(
+        &self,
         limit_index: usize,
         counters: &Scoped<Slots>,
         now: Stamp,
@@ -59,7 +59,7 @@ impl Limiter {
     ) {
         for (_, held) in counters.iter().flat_map(|(_, slots)| slots.held()) {
             if now.cluster < held.reclaim_at
-                && let Some(permit) = self.permits.get(held.permit)
+                && let Some(permit) = self.limiter.permits.get(held.permit)
             {
                 table.add(&permit.consumer, limit_index, 1);
             }

@@ -5,28 +5,27 @@
 
 mod budgets;
 
+use super::View;
 use crate::{
-    Limiter,
     counter::{RateCounter, Slots},
     limits::{Counters, Demand},
     model::{ClusterTime, CounterFigures, Label, LimitFigures, ResourceName, ResourceUsage, Stamp},
     resource::ResourceState,
 };
 
-impl Limiter {
-    /// The resource's usage at `stamp`. Lists at most `max_scope_values` counters per limit, least available
+impl View<'_> {
+    /// The resource's usage. Lists at most `max_scope_values` counters per limit, least available
     /// first, and at most `max_held` held slots. With a `scope_value`, limits per key, consumer or subject
     /// show only the counter of that value.
     pub fn usage(
         &self,
-        stamp: Stamp,
         name: &ResourceName,
         scope_value: Option<&Label>,
         max_scope_values: usize,
         max_held: usize,
     ) -> Option<ResourceUsage> {
-        let now = self.now.max(stamp);
-        let state = &*self.up_to_date_state(name)?;
+        let now = self.now;
+        let state = &*self.limiter.up_to_date_state(name)?;
         let as_subject = scope_value.and_then(Label::lowercase_email);
         // The counter of a resource-wide limit has an empty value, and is always shown.
         let is_wanted = |value: &Label| {
@@ -38,16 +37,16 @@ impl Limiter {
             .map(|limit_index| figures(state, limit_index, &is_wanted, max_scope_values, now))
             .collect();
         let held = (0..state.limits.states().len())
-            .flat_map(|limit_index| self.held_slots_of_limit(state, limit_index, now.cluster));
+            .flat_map(|limit_index| self.limiter.held_slots_of_limit(state, limit_index, now.cluster));
 
         Some(ResourceUsage {
-            stored: self.describe_resource(state, now.cluster),
+            stored: self.limiter.describe_resource(state, now.cluster),
             limits,
             held: held.filter(|slot| is_wanted(&slot.scope_value)).take(max_held).collect(),
             settleable_permits: state.permits.settleable_count(now.cluster),
             budgets: budgets::budgets(state, &is_wanted, max_scope_values, now),
             consumers: self.consumers(state, now),
-            reached_max_instances: self.max_instances_in_way_of(name),
+            reached_max_instances: self.limiter.max_instances_in_way_of(name),
             // The limiter knows neither the queue nor the disk, so the replica fills these in.
             waiting: 0,
             storage_full: false,

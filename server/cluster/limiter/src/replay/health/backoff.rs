@@ -27,8 +27,8 @@ use minicbor::{Decode, Encode};
 use super::pacer::{Refusal, RefusalWait};
 use crate::{
     health::{
+        Pace,
         conditions::condition::Condition,
-        pace::Pace,
         rates::{Rates, share},
     },
     model::{ClusterTime, Nanos, PaceCause, PermitId},

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     health::{
-        conditions::{Conditions, EndedCall, condition::Condition},
-        pace::Pace,
+        Conditions, Pace,
+        conditions::{EndedCall, condition::Condition},
         rates::{Rates, share},
     },
     model::{ClusterTime, Label, LogVersion, Nanos, PaceCause, PermitId, Resource},

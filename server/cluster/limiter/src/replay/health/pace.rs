@@ -7,7 +7,10 @@
 //! Rates are in millionths of a cost unit per second. `from` is the initial rate.
 
 use crate::{
-    health::pace::{MICROS, Pace, Probing, Progress, Segment},
+    health::{
+        Pace,
+        pace::{MICROS, Probing, Progress, Segment},
+    },
     model::{ClusterTime, Nanos, PaceCause},
 };
 

@@ -14,11 +14,7 @@ use super::{
 };
 use crate::{
     collections::{CowMap, SmallMap, StaticDefault},
-    health::{
-        conditions::{Conditions, condition::Condition},
-        gate::Gate,
-        rates::Rates,
-    },
+    health::{Conditions, Gate, conditions::condition::Condition, rates::Rates},
     model::{CallScope, CallShapes, ClusterTime, DenialReason, Label, LogVersion, Nanos, Pause, PermitId},
 };
 

@@ -9,7 +9,7 @@ use super::usable_slots::SlotRefusal;
 use crate::{
     call::{CallLabels, ReportedCall},
     counter::Slots,
-    limits::{Limits, limit::Counters},
+    limits::{Counters, Limits},
     model::{PermitId, Stamp, VendorAnswer},
     permits::{Debited, OpenCalls, Permit, PermitSlot},
 };
@@ -40,7 +40,8 @@ pub(crate) fn record_served(limits: &mut Limits, permit: &Permit, now: Stamp) {
     }
 }
 
-/// Records a refusal. Returns `true` if it is handled by using fewer slots, so that the rate of grants need not be reduced. `is_paced` means that earlier refusals have reduced the rate of the call.
+/// Records a refusal. Returns `true` if it is handled by using fewer slots, so that the rate of grants need
+/// not be reduced. `is_paced` means that earlier refusals have reduced the rate of the call.
 pub(crate) fn record_refusal(
     limits: &mut Limits,
     open_calls: OpenCalls,

@@ -8,10 +8,7 @@ mod summed_use;
 mod upgrade;
 pub(super) mod usable_slots;
 
-use super::{
-    Limits,
-    limit::{Counters, counter_params_of},
-};
+use super::{Counters, Limits, limit::counter_params_of};
 use crate::model::{Label, LogVersion, PermitId, Stamp, percent_of};
 
 /// Debits the trusted part of `undebited_use`, the use outside Tollgate that the response for permit `id` has

@@ -3,10 +3,7 @@
 
 use crate::{
     collections::LazyDefault,
-    limits::{
-        Limits,
-        limit::{Counters, LimitState, counter_params_of},
-    },
+    limits::{Counters, LimitState, Limits, limit::counter_params_of},
     model::Stamp,
 };
 

@@ -153,7 +153,7 @@ impl Model {
         let coalesce_key = Some(coalesce_key(key));
         let acquire = Acquire { operation, lease, coalesce_key, ..default_acquire() };
         // Also run the leader's read-only check, which must deny exactly the requests that `apply` denies.
-        let early_refusal = self.limiter.precheck(self.stamp, &Command::from(acquire.clone()));
+        let early_refusal = self.limiter.at(self.stamp).denial_or_error(&acquire.clone());
         let result = self.apply(Command::from(acquire));
 
         // Compare the result with the key's expected state.

@@ -71,7 +71,7 @@ fn an_access_token_over_its_permit_quota_does_not_evict_permits_of_other_tokens(
     assert!(all_granted(&fleet.acquire_as(OTHER, "a", 0..1)));
     assert!(all_granted(&fleet.acquire_as(FLOOD, "a", 0..2_000)));
     // `OTHER` keeps permit 1. `FLOOD` got permits 2 to 2,001, and keeps the newest 250, beginning with 1,752.
-    assert_eq!(fleet.limiter.totals().permits_live, 251);
+    assert_eq!(fleet.limiter.view().totals().permits_live, 251);
     assert_eq!(fleet.release(1_751), Err(CommandError::PermitEnded));
     assert_eq!(fleet.release(1_752), released());
     assert_eq!(fleet.release(1), released());
@@ -102,14 +102,13 @@ fn an_access_token_over_its_cache_quota_does_not_evict_results_of_other_tokens()
     let mut call_unless_cached = |token, resource: &str, number: usize, ttl| {
         let acquire =
             Acquire { coalesce_key: key(number), request_id: None, ..request(token, resource, number) };
-        let mut answers = Vec::new();
-        fleet.limiter.apply(fleet.stamp, &[acquire.into()], &mut answers);
+        let mut answers = fleet.limiter.apply(fleet.stamp, &[acquire.into()]).results;
         let Ok(CommandOutcome::Granted(grant)) = &answers[0] else { return false };
         let permit = grant.permit;
         let outcome = CallOutcome::Ok;
         let result = Some(CallResult { bytes: ResultBytes::new(&[7; ResultBytes::MAX]).unwrap(), ttl });
         let release = Release { result, ..Release::with_outcome(permit, outcome) };
-        fleet.limiter.apply(fleet.stamp, &[Command::Release(release)], &mut answers);
+        answers.extend(fleet.limiter.apply(fleet.stamp, &[Command::Release(release)]).results);
         true
     };
     // The flood takes turns among all resources but `a`.
@@ -126,7 +125,7 @@ fn an_access_token_over_its_cache_quota_does_not_evict_results_of_other_tokens()
     assert!(!call_unless_cached(FLOOD, flooded_resource(4_999), 4_999, hour));
     assert!(call_unless_cached(FLOOD, flooded_resource(0), 0, hour), "the flood's oldest result is evicted");
     // Allow a quarter of the 64 MiB cache for `FLOOD`, plus one result of `OTHER` (16 KiB and overhead).
-    assert!(fleet.limiter.totals().result_bytes <= (16 << 20) + (17 << 10));
+    assert!(fleet.limiter.view().totals().result_bytes <= (16 << 20) + (17 << 10));
     assert_eq!(Limiter::decode(&fleet.limiter.encode()).as_ref(), Ok(&fleet.limiter));
 }
 
@@ -135,7 +134,7 @@ fn a_token_cannot_exceed_its_share_of_resources() {
     let mut fleet = fleet(&[("a", Scope::Resource, bucket())]);
     // Give token 3 a share of 1% of the cluster's 100,000 resources.
     assert_eq!(fleet.apply(&[token(3, 1)]), [Ok(CommandOutcome::TokenCreated(TokenId(3)))]);
-    let stored = fleet.limiter.resource(fleet.stamp, &ResourceName::new("a").unwrap()).unwrap();
+    let stored = fleet.limiter.at(fleet.stamp).resource(&ResourceName::new("a").unwrap()).unwrap();
     let create = |number: usize, token| {
         let name = ResourceName::new(&format!("b{number}")).unwrap();
         Command::CreateResource(Box::new(Resource { name, ..stored.resource.clone() }), Some(token))

@@ -117,8 +117,7 @@ fn bytes_to_raise_amount(kind: fn(u64) -> LimitKind, subjects: usize, version: L
     };
     let mut limiter = Limiter::new(version);
     let mut apply = |commands: &[Command]| {
-        let mut results = Vec::new();
-        limiter.apply(Stamp::default(), commands, &mut results);
+        let results = limiter.apply(Stamp::default(), commands).results;
         results.into_iter().map(Result::unwrap).collect::<Vec<_>>()
     };
     apply(&[definition(1).into()]);

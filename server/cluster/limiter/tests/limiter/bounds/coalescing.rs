@@ -22,14 +22,13 @@ impl Fixture {
     }
 
     fn apply(&mut self, command: Command) -> CommandResult {
-        let mut results = Vec::new();
-        self.limiter.apply(self.stamp, &[command], &mut results);
+        let mut results = self.limiter.apply(self.stamp, &[command]).results;
         results.remove(0)
     }
 
     /// Applies a log entry without commands, in which the limiter removes a batch of expired items.
     fn apply_empty_entry(&mut self) {
-        self.limiter.apply(self.stamp, &[], &mut Vec::new());
+        self.limiter.apply(self.stamp, &[]);
     }
 
     fn acquire(&mut self, resource: &str, key: usize) -> CommandResult {
@@ -91,7 +90,7 @@ fn a_full_cache_evicts_the_result_that_expires_first() {
     fixture.cache_result("acme", 10_001, b"", HOUR + HOUR);
     assert!(!fixture.has_result("acme", 0));
     assert!(fixture.has_result("acme", 1));
-    assert_eq!(fixture.limiter.totals().results, 10_000);
+    assert_eq!(fixture.limiter.view().totals().results, 10_000);
 }
 
 #[test]
@@ -108,7 +107,7 @@ fn cached_results_are_limited_to_16_mib_per_resource_and_64_mib_in_total() {
         let filled_resources = names.iter().position(|other| *other == name).unwrap() as u64 + 1;
         // Each resource adds 16 MiB until four have reached the total bound. The cache stays within 17 KiB of
         // being full.
-        let bytes = fixture.limiter.totals().result_bytes;
+        let bytes = fixture.limiter.view().totals().result_bytes;
         let capacity = 16 * MIB * filled_resources.min(4);
         assert!(bytes <= capacity, "{bytes} bytes exceed {capacity}");
         assert!(bytes > capacity - 17 * KIB, "only {bytes} of {capacity} bytes are used");
@@ -130,8 +129,8 @@ fn a_new_coalesced_call_is_rejected_while_10_000_are_in_flight() {
     assert_eq!(fixture.acquire("acme", 10_000), full);
 
     // The check that the leader makes before it writes a command to the log gives the same error.
-    let command = Command::from(coalesced_request("acme", 10_000));
-    assert_eq!(fixture.limiter.precheck(fixture.stamp, &command), Some(full));
+    let request = coalesced_request("acme", 10_000);
+    assert_eq!(fixture.limiter.at(fixture.stamp).denial_or_error(&request), Some(full));
 
     // A request for a call that is already in flight gets no error, but the usual denial that makes it wait
     // for the result.
@@ -153,7 +152,7 @@ fn expired_results_are_removed_gradually_and_are_never_served() {
     fixture.apply_empty_entry();
 
     // One log entry removes at most 512 of the 2,000 expired results.
-    assert_eq!(fixture.limiter.totals().results, 2_000 - 512);
+    assert_eq!(fixture.limiter.view().totals().results, 2_000 - 512);
     assert!((0..2_000).all(|key| !fixture.has_result("acme", key)));
 
     // A new result replaces an expired result that is still stored.
@@ -162,6 +161,6 @@ fn expired_results_are_removed_gradually_and_are_never_served() {
     for _ in 0..4 {
         fixture.apply_empty_entry();
     }
-    assert_eq!(fixture.limiter.totals().results, 1);
+    assert_eq!(fixture.limiter.view().totals().results, 1);
     assert!(fixture.has_result("acme", 1_999));
 }

@@ -20,8 +20,7 @@ impl Fixture {
     }
 
     fn apply(&mut self, commands: &[Command]) -> Vec<CommandResult> {
-        let mut results = Vec::new();
-        self.limiter.apply(self.stamp, commands, &mut results);
+        let results = self.limiter.apply(self.stamp, commands).results;
         results
     }
 
@@ -56,7 +55,7 @@ fn huge_bucket() -> LimitKind {
 fn a_resource_forgets_its_oldest_permit_when_more_than_100_000_await_release() {
     let mut fixture = Fixture::new(huge_bucket(), Nanos::from_secs(60));
     fixture.acquire_permits(100_001);
-    assert_eq!(fixture.limiter.totals().permits_live, 100_000);
+    assert_eq!(fixture.limiter.view().totals().permits_live, 100_000);
     assert_eq!(fixture.release(PermitId(1)), Err(CommandError::PermitEnded));
     assert_eq!(fixture.release(PermitId(2)), Ok(CommandOutcome::Released(Nanos::ZERO, Retries::Allowed)));
 }
@@ -70,11 +69,14 @@ fn an_expired_permit_cannot_be_released_even_if_it_is_still_stored() {
 
     let max_counters = 1;
     let max_held_slots = 1;
-    let usage =
-        fixture.limiter.usage(fixture.stamp, &resource_name(), None, max_counters, max_held_slots).unwrap();
+    let usage = fixture
+        .limiter
+        .at(fixture.stamp)
+        .usage(&resource_name(), None, max_counters, max_held_slots)
+        .unwrap();
     assert_eq!(usage.settleable_permits, 0);
     assert!((1..=2_000).all(|permit| fixture.release(PermitId(permit)) == Err(CommandError::PermitEnded)));
-    assert_eq!(fixture.limiter.totals().permits_live, 0);
+    assert_eq!(fixture.limiter.view().totals().permits_live, 0);
 }
 
 /// One log entry expires at most 4,096 leases, so some of the 5,000 are still due after the first entry. Even
@@ -94,7 +96,7 @@ fn a_mass_expiry_of_leases_is_spread_over_several_log_entries() {
 
     // Later entries remove the rest, so every slot can be taken again.
     fixture.acquire_permits(5_000);
-    assert_eq!(fixture.limiter.totals().leases_expired, 5_000);
+    assert_eq!(fixture.limiter.view().totals().leases_expired, 5_000);
     assert_eq!(fixture.limiter.next_due(), Some(ClusterTime::default() + SECOND + SECOND));
 }
 

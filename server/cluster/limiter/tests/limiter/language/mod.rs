@@ -79,8 +79,8 @@ use std::error::Error;
 
 use goldenscript::{ArgumentConsumer, Context, Runner};
 use tollgate_limiter::{
-    CacheQuery, CallOutcome, CoalesceKey, Command, CommandOutcome, CommandResult, DeleteResource, Limiter,
-    LogVersion, Release, Renew, ResumeResource, SetKeyState, Stamp, UpdateResource, WallTime, WatchCache,
+    CacheQuery, CallOutcome, CoalesceKey, Command, CommandOutcome, DeleteResource, Limiter, LogVersion,
+    Release, Renew, ResumeResource, SetKeyState, Stamp, UpdateResource, WallTime, WatchCache,
 };
 
 use self::parse::{
@@ -154,25 +154,18 @@ impl Runner for ScriptRunner {
 impl ScriptRunner {
     /// Applies a command, and formats its result and any circuits that opened or closed.
     fn apply(&mut self, command: Command) -> Output {
-        let answer = self.apply_entry(command)?;
-        let mut output = show::command_result(&answer);
-        for circuit_change in self.limiter.circuit_changes() {
+        let events = self.limiter.apply(self.stamp, &[command]);
+        let mut output = show::command_result(&events.results[0]);
+        for circuit_change in &events.circuit_changes {
             output.push_str(&format!("\nturned: {}", show::circuit_change(circuit_change)));
         }
         Ok(output)
     }
 
-    /// Applies a command as one log entry, and returns its result.
-    fn apply_entry(&mut self, command: Command) -> Result<CommandResult, Box<dyn Error>> {
-        let mut results = Vec::new();
-        self.limiter.apply(self.stamp, &[command], &mut results);
-        results.pop().ok_or_else(|| "no answer".into())
-    }
-
     fn update(&mut self, args: &mut ArgumentConsumer) -> Output {
         let resource = parse::resource(args)?;
         let current_generation =
-            self.limiter.resource(self.stamp, &resource.name).map_or(0, |stored| stored.generation);
+            self.limiter.at(self.stamp).resource(&resource.name).map_or(0, |stored| stored.generation);
         let generation = optional_arg(args, "generation")?.unwrap_or(current_generation);
         self.apply(Command::from(UpdateResource { resource, generation, changes: String::new() }))
     }
@@ -210,7 +203,8 @@ impl ScriptRunner {
         let acquire = Command::from(parse::acquire(args)?);
         let mut last_permit = 0;
         for _ in 0..calls {
-            let Ok(CommandOutcome::Granted(grant)) = self.apply_entry(acquire.clone())? else {
+            let events = self.limiter.apply(self.stamp, std::slice::from_ref(&acquire));
+            let Ok(CommandOutcome::Granted(grant)) = &events.results[0] else {
                 return Err("a call got no permit".into());
             };
             self.stamp = self.stamp.after(each);
@@ -223,9 +217,9 @@ impl ScriptRunner {
     /// Advances the clock, and applies an empty log entry so that the limiter expires leases.
     fn advance(&mut self, args: &mut ArgumentConsumer) -> Output {
         self.stamp = self.stamp.after(duration(required(args.next_pos(), "a span")?)?);
-        let before = self.limiter.totals().leases_expired;
-        self.limiter.apply(self.stamp, &[], &mut Vec::new());
-        Ok(match self.limiter.totals().leases_expired - before {
+        let before = self.limiter.view().totals().leases_expired;
+        self.limiter.apply(self.stamp, &[]);
+        Ok(match self.limiter.view().totals().leases_expired - before {
             0 => String::new(),
             1 => "a lease expired".into(),
             many => format!("{many} leases expired"),
@@ -261,8 +255,7 @@ impl ScriptRunner {
     }
 
     fn refuse(&self, args: &mut ArgumentConsumer) -> Output {
-        let command = Command::from(parse::acquire(args)?);
-        let refused = self.limiter.precheck(self.stamp, &command);
+        let refused = self.limiter.at(self.stamp).denial_or_error(&parse::acquire(args)?);
         Ok(refused.map_or("not refused: propose it".into(), |answer| show::command_result(&answer)))
     }
 
@@ -285,7 +278,7 @@ impl ScriptRunner {
     fn cache_status(&self, args: &mut ArgumentConsumer) -> Output {
         let resource = resource_name(args)?;
         let key = Some(CoalesceKey::new(required(args.next_pos(), "a key")?)?);
-        let status = self.limiter.cache_status(self.stamp, &CacheQuery { resource, key, team: None });
+        let status = self.limiter.at(self.stamp).cache_status(&CacheQuery { resource, key, team: None });
         Ok(cache::show(status.ok_or("no such resource")?))
     }
 
@@ -322,13 +315,13 @@ impl ScriptRunner {
         let value = optional_arg_with(args, "value", label)?;
         let max_counters = 100;
         let max_held_slots = 100;
-        let usage = self.limiter.usage(self.stamp, &name, value.as_ref(), max_counters, max_held_slots);
+        let usage = self.limiter.at(self.stamp).usage(&name, value.as_ref(), max_counters, max_held_slots);
         Ok(show::usage(&usage.ok_or("no such resource")?))
     }
 
     fn count_woken_lines(&self, args: &mut ArgumentConsumer) -> Output {
         let report = Command::from(parse::feedback::report(args)?);
-        let lines = self.limiter.freed_by(&report).map(|freed| freed.lines);
+        let lines = self.limiter.view().freed_by(&report).map(|freed| freed.lines);
         Ok(format!("{} wait lines", lines.map_or(0, |lines| lines.len())))
     }
 
@@ -336,7 +329,8 @@ impl ScriptRunner {
         // List the resources from the first one on, without a filter.
         let any_prefix = "";
         let with_instances = true;
-        let (all, _) = self.limiter.resources(self.stamp, None, any_prefix, &[], with_instances, usize::MAX);
+        let (all, _) =
+            self.limiter.at(self.stamp).resources(None, any_prefix, &[], with_instances, usize::MAX);
         let lines = all.iter().map(|stored| match &stored.template {
             Some(template) => format!("{} of {template}", stored.resource.name),
             None if stored.instances > 0 => {

@@ -55,7 +55,7 @@ pub fn restrict(args: &mut ArgumentConsumer, limiter: &Limiter, stamp: Stamp) ->
         other => return Err(format!("unknown restriction {other}").into()),
     };
 
-    let current_generation = limiter.resource(stamp, &resource).map_or(0, |stored| stored.generation);
+    let current_generation = limiter.at(stamp).resource(&resource).map_or(0, |stored| stored.generation);
     let epoch = Epoch {
         generation: optional_arg(args, "generation")?.unwrap_or(current_generation),
         resumes: optional_arg(args, "resumes")?.unwrap_or(0),

@@ -52,7 +52,7 @@ fn restoring_a_backup_in_chunks_gives_the_same_state_as_restoring_it_whole() {
     for size in [12, 13, 50, file.len() - 1] {
         let mut new = Cluster::created_at_second(90);
         for (offset, bytes) in (0..).step_by(size).zip(file.chunks(size)) {
-            assert_eq!(new.limiter.totals().resources, 0);
+            assert_eq!(new.limiter.view().totals().resources, 0);
             let is_last = offset + bytes.len() == file.len();
             // Send each chunk twice, as a retry would, and continue from a snapshot each time.
             for _ in 0..2 {
@@ -96,7 +96,7 @@ fn a_restore_is_refused_with_an_error_that_names_the_unmet_precondition() {
         restore_error(RestoreError::NotEmpty(1))
     );
     assert_eq!(new.at_second(0).send_chunk(RestoreId(3), 0, &file), restore_error(RestoreError::NotEmpty(1)));
-    assert_eq!(new.limiter.totals().resources, 1);
+    assert_eq!(new.limiter.view().totals().resources, 1);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_backup_file_is_refused_wherever_it_is_damaged_or_cut_off() {
             let mut new = Cluster::created_at_second(90);
             let answer = new.at_second(100).send_chunk(RestoreId(1), 0, damaged);
             assert!(!matches!(answer, Ok(CommandOutcome::Restoring(Some(_)))), "byte {position}");
-            assert_eq!(new.limiter.totals().resources, 0);
+            assert_eq!(new.limiter.view().totals().resources, 0);
         }
     }
 

@@ -66,8 +66,7 @@ impl Cluster {
             + after
             + self.clock_offset;
         let wall = WallTime(wall_time(self.now).0 + after.0.cast_signed());
-        let mut results = vec![];
-        self.limiter.apply(Stamp { cluster, wall }, &[command.into()], &mut results);
+        let mut results = self.limiter.apply(Stamp { cluster, wall }, &[command.into()]).results;
         self.clock_offset = self.clock_offset + self.limiter.now().cluster.since(cluster);
         results.remove(0)
     }
@@ -113,7 +112,8 @@ impl Cluster {
     fn usage(&self, resource: &str, max_counters: usize) -> ResourceUsage {
         let max_held_slots = 0;
         self.limiter
-            .usage(self.limiter.now(), &resource_name(resource), None, max_counters, max_held_slots)
+            .at(self.limiter.now())
+            .usage(&resource_name(resource), None, max_counters, max_held_slots)
             .unwrap()
     }
 

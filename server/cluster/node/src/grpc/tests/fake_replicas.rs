@@ -76,33 +76,37 @@ pub(super) fn real_limiter() -> impl FnMut(&Call) -> ScriptedReply + Send + 'sta
         let call = if let Call::OfActor { call, .. } = call { call } else { call };
         Some(Ok(match call {
             Call::Command { command, .. } => {
-                let mut answers = Vec::new();
-                limiter.apply(stamp, std::slice::from_ref(command), &mut answers);
+                let mut answers = limiter.apply(stamp, std::slice::from_ref(command)).results;
                 answers.remove(0).into()
             }
             Call::Query(Query::Resource(name)) => {
-                Reply::Resource(limiter.resource(stamp, name).map(Box::new))
+                Reply::Resource(limiter.at(stamp).resource(name).map(Box::new))
             }
             Call::Query(Query::Resources { after, prefix, max, within, with_instances }) => {
-                let (page, more) =
-                    limiter.resources(stamp, after.as_ref(), prefix, within, *with_instances, *max as usize);
+                let (page, more) = limiter.at(stamp).resources(
+                    after.as_ref(),
+                    prefix,
+                    within,
+                    *with_instances,
+                    *max as usize,
+                );
                 Reply::Resources { page, more }
             }
             Call::Query(Query::Usage { name, scope_value, max_scope_values }) => {
                 let counters = *max_scope_values as usize;
                 let held_slots_max = 100;
-                let usage = limiter.usage(stamp, name, scope_value.as_ref(), counters, held_slots_max);
+                let usage = limiter.at(stamp).usage(name, scope_value.as_ref(), counters, held_slots_max);
                 Reply::Usage(usage.map(Box::new), None)
             }
-            Call::Query(Query::FeedbackRulesHere(target)) => {
-                Reply::FeedbackRules(Box::new(limiter.feedback_rules(target).cloned().unwrap_or_default()))
-            }
-            Call::CountWork(work) => match limiter.resource(stamp, &work.resource) {
+            Call::Query(Query::FeedbackRulesHere(target)) => Reply::FeedbackRules(Box::new(
+                limiter.view().feedback_rules(target).cloned().unwrap_or_default(),
+            )),
+            Call::CountWork(work) => match limiter.at(stamp).resource(&work.resource) {
                 Some(_) => Reply::WorkCounted,
                 None => Err(CommandError::ResourceNotFound).into(),
             },
             Call::Query(Query::Estimate(work)) => {
-                Reply::Estimate(Box::new(limiter.estimate(stamp, work, &[])))
+                Reply::Estimate(Box::new(limiter.at(stamp).estimate(work, &[])))
             }
             Call::Query(Query::ClusterHere) => {
                 Reply::Cluster(Box::new(ClusterView { answered_by: NODE_ID, ..Default::default() }))

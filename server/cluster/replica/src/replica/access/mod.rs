@@ -36,7 +36,7 @@ impl Access<'_> {
     /// that rejects it.
     pub fn authorise(&self, id: TokenId, mut call: Call, now: WallTime) -> Result<Call, EarlyReply> {
         let token = self.valid_token(id, now).ok_or_else(|| Box::new(Err(ReplicaError::TokenEnded)))?;
-        let team = self.machine.limiter().tokens().team(id);
+        let team = self.machine.limiter().view().tokens().team(id);
         self.check_and_restrict_call(token, team, &mut call)?;
         tag_with_team(team, &mut call);
         Ok(call)
@@ -44,7 +44,7 @@ impl Access<'_> {
 
     /// Returns the token, unless it was revoked or has expired.
     fn valid_token(&self, id: TokenId, now: WallTime) -> Option<&Token> {
-        self.machine.limiter().tokens().get(id).filter(|token| !token.has_ended(now))
+        self.machine.limiter().view().tokens().get(id).filter(|token| !token.has_ended(now))
     }
 
     /// Checks the token's permissions, and restricts the call to the token's team and resources.

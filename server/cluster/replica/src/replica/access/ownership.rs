@@ -28,14 +28,14 @@ impl Access<'_> {
         let Some(permit) = report.permit else { return Ok(()) };
         let limiter = self.machine.limiter();
         // If the resource is unknown too, the report passes here, and fails when it is applied.
-        if !limiter.was_granted(permit) && limiter.has_resource(&report.resource) {
+        if !limiter.view().was_granted(permit) && limiter.view().has_resource(&report.resource) {
             return Err(rejected(CommandError::PermitNotFound));
         }
         // A resource may remember the holder of a released permit for late reports.
-        let holder = self.holder(permit).or_else(|| limiter.former_holder(&report.resource, permit));
+        let holder = self.holder(permit).or_else(|| limiter.view().former_holder(&report.resource, permit));
         if holder.is_some_and(|holder| !self.can_access(token, team, permit, &holder)) {
             // Without its permit, the report must itself name the vendor's API key, if the resource has keys.
-            limiter.check_without_permit(report).map_err(rejected)?;
+            limiter.view().check_without_permit(report).map_err(rejected)?;
             report.permit = None;
         }
         Ok(())
@@ -46,13 +46,13 @@ impl Access<'_> {
     pub fn hide_foreign_permits(&self, held: &mut [HeldSlot], caller_token: Option<TokenId>) {
         let Some(id) = caller_token else { return };
         let limiter = self.machine.limiter();
-        let token = limiter.tokens().get(id);
-        let team = limiter.tokens().team(id);
+        let token = limiter.view().tokens().get(id);
+        let team = limiter.view().tokens().team(id);
         for slot in held {
             if token.is_some_and(|token| self.ignores_teams(token, slot.permit)) {
                 continue;
             }
-            let is_own = limiter.holder(slot.permit).is_some_and(|holder| holder.team == Some(team));
+            let is_own = limiter.view().holder(slot.permit).is_some_and(|holder| holder.team == Some(team));
             if !is_own {
                 slot.hide_permit();
             }
@@ -69,12 +69,12 @@ impl Access<'_> {
     /// administrators, and for permits that were granted before the cluster was upgraded to a version with
     /// teams.
     fn ignores_teams(&self, token: &Token, permit: PermitId) -> bool {
-        token.permissions.administration || self.machine.limiter().predates_teams(permit)
+        token.permissions.administration || self.machine.limiter().view().predates_teams(permit)
     }
 
     /// Returns the holder of a permit that is live or was recently released.
     fn holder(&self, permit: PermitId) -> Option<Holder> {
-        self.machine.limiter().holder(permit).or_else(|| self.releases.holder(permit).cloned())
+        self.machine.limiter().view().holder(permit).or_else(|| self.releases.holder(permit).cloned())
     }
 }
 

@@ -74,14 +74,14 @@ impl<C> Leader<C> {
         );
         let mut applied = self.apply_commands(node, committed, &entry, now);
 
-        report_vendor_calls(node, &entry.commands, &applied.results);
+        report_vendor_calls(node, &entry.commands, &applied.events);
         let after = now.monotonic.saturating_sub(proposal.proposed_at);
         node.observe(Observation::Committed { commands: entry.commands.len() as u64, after });
 
         self.scheduler.finish(
             tickets,
             entry.commands,
-            &mut applied.results,
+            &mut applied.events,
             node.context(node.queue_time(now)),
         );
         self.send_exits(node, now.monotonic);
@@ -109,9 +109,9 @@ impl<C> Leader<C> {
             self.scheduler.recheck_all_waiting();
         }
         self.finish_wall_step(entry);
-        self.scheduler.after_apply(&entry.commands, &applied.results, &freed, node.machine.limiter());
+        self.scheduler.after_apply(&entry.commands, &applied.events, &freed, node.machine.limiter());
         if !node.is_old_entry(committed.index) {
-            report_circuits_and_uncounted_limits(node);
+            report_circuits_and_uncounted_limits(node, &applied.events);
         }
         applied
     }

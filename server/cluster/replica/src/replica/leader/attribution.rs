@@ -39,7 +39,7 @@ pub fn audited_actor<C>(
     if let Call::Admit(_) = call {
         return Some(Box::new(Identity::Cluster.into()));
     }
-    let token = token.and_then(|id| node.machine.limiter().tokens().get(id));
+    let token = token.and_then(|id| node.machine.limiter().view().tokens().get(id));
     let token_identity = token.map_or(Identity::Anonymous, |token| Identity::Token(token.name.clone()));
     Some(actor.unwrap_or_else(|| Box::new(token_identity.into())))
 }

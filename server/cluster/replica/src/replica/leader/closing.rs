@@ -17,7 +17,7 @@ use crate::{
 impl<C> Leader<C> {
     /// Queues the command that closes the cluster, if the settings of all members require tokens.
     pub(super) fn close_if_all_require_tokens(&mut self, node: &ReplicaState<C>) {
-        if node.machine.limiter().tokens().are_required() {
+        if node.machine.limiter().view().tokens().are_required() {
             self.is_closing = false;
             return;
         }

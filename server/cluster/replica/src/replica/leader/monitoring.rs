@@ -2,7 +2,7 @@
 //! entries, and requests log entries for the monitor's records.
 
 use tollgate_history::QueueLength;
-use tollgate_limiter::{ClusterTime, Command, CommandResult, Nanos, TokenId};
+use tollgate_limiter::{ClusterTime, Command, Events, Nanos, TokenId};
 use tollgate_monitor::{EntryCalls, ProxyReport, TooManyProxies};
 use tollgate_runtime::clock::ClockReading;
 
@@ -69,13 +69,9 @@ impl<C> Leader<C> {
 
 /// Reports the vendor calls of the entry that was just applied. Only the node that proposed the entry does
 /// this, so that the metrics do not count the calls on every node.
-pub(super) fn report_vendor_calls<C>(
-    node: &mut ReplicaState<C>,
-    commands: &[Command],
-    results: &[CommandResult],
-) {
+pub(super) fn report_vendor_calls<C>(node: &mut ReplicaState<C>, commands: &[Command], events: &Events) {
     let EntryCalls { ended, given_back, returned_late } =
-        node.monitor.record_entry(commands, results, node.machine.limiter(), &node.releases);
+        node.monitor.record_entry(commands, events, &node.releases);
     if given_back > 0 {
         node.observe(Observation::PermitsGivenBack(given_back));
     }
@@ -87,12 +83,12 @@ pub(super) fn report_vendor_calls<C>(
     }
 }
 
-/// Reports the circuit breakers that the last applied entry opened or closed. Also reports limits that count
+/// Reports the circuit breakers that an entry opened or closed. Also reports limits that count
 /// nothing, such as a limit on LLM tokens whose calls state no amount.
-pub(super) fn report_circuits_and_uncounted_limits<C>(node: &mut ReplicaState<C>) {
-    let changes = node.machine.limiter().circuit_changes().iter().cloned();
+pub(super) fn report_circuits_and_uncounted_limits<C>(node: &mut ReplicaState<C>, events: &Events) {
+    let changes = events.circuit_changes.iter().cloned();
     node.effects.extend(changes.map(|change| Effect::CircuitChanged(Box::new(change))));
-    for limit in node.machine.limiter().uncounted_limits().to_vec() {
-        node.observe(Observation::Uncounted(Box::new(limit)));
+    for limit in &events.uncounted {
+        node.observe(Observation::Uncounted(Box::new(limit.clone())));
     }
 }

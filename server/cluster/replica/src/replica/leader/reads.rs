@@ -154,16 +154,21 @@ impl<C> Leader<C> {
         let limiter = node.machine.limiter();
         let stamp = queue_time.stamp;
         let reply = match query {
-            Query::Resource(name) => Reply::Resource(limiter.resource(stamp, &name).map(Box::new)),
+            Query::Resource(name) => Reply::Resource(limiter.at(stamp).resource(&name).map(Box::new)),
             Query::Resources { after, prefix, max, within, with_instances } => {
-                let (page, more) =
-                    limiter.resources(stamp, after.as_ref(), &prefix, &within, with_instances, max as usize);
+                let (page, more) = limiter.at(stamp).resources(
+                    after.as_ref(),
+                    &prefix,
+                    &within,
+                    with_instances,
+                    max as usize,
+                );
                 Reply::Resources { page, more }
             }
             Query::Usage { name, scope_value, max_scope_values } => {
                 let counters_max = max_scope_values as usize;
                 let mut usage =
-                    limiter.usage(stamp, &name, scope_value.as_ref(), counters_max, HELD_SLOTS_MAX);
+                    limiter.at(stamp).usage(&name, scope_value.as_ref(), counters_max, HELD_SLOTS_MAX);
                 if let Some(usage) = &mut usage {
                     tollgate_monitor::add_waiting(usage, self.scheduler.queue(), limiter, queue_time);
                     usage.storage_full = node.disk_is_low;
@@ -180,11 +185,11 @@ impl<C> Leader<C> {
             }
             Query::History { period, resource, within } => {
                 // The history counts a template's instances under the name of the template.
-                let name = resource.as_ref().map(|name| limiter.series_name(name));
+                let name = resource.as_ref().map(|name| limiter.view().series_name(name));
                 let view = node.machine.history().view(name, &within, period, limiter.now().max(stamp));
                 Reply::History(Box::new(view))
             }
-            Query::Cache(query) => Reply::Cache(limiter.cache_status(stamp, &query).map(Box::new)),
+            Query::Cache(query) => Reply::Cache(limiter.at(stamp).cache_status(&query).map(Box::new)),
             Query::Audit(query) => Reply::Audit(node.machine.audit().page(&query)),
             Query::Cluster | Query::ClusterHere => {
                 Reply::Cluster(Box::new(node.view_with_clocks(self.role(node), now)))

@@ -10,7 +10,7 @@ use raft::{
     eraftpb::{ConfChangeV2, Entry as RaftEntry, EntryType},
 };
 use tollgate_history::{ReleaseCache, audit::Actor};
-use tollgate_limiter::{Command, CommandResult, Nanos, ResourceName, WallTime};
+use tollgate_limiter::{Command, CommandResult, Events, Nanos, ResourceName, WallTime};
 use tollgate_runtime::clock::ClockReading;
 
 use super::ReplicaState;
@@ -48,8 +48,8 @@ impl EntryKind {
 /// The outcome of an entry with limiter commands.
 #[must_use = "pass it to `Node::finish_commands`"]
 pub struct AppliedCommands {
-    /// The result of each command.
-    pub results: Vec<CommandResult>,
+    /// What the commands have done, with the result of each.
+    pub events: Events,
     /// The result of each registration of a member's data directory.
     pub registered: Vec<Registered>,
     removed_resources: BTreeSet<ResourceName>,
@@ -96,24 +96,22 @@ impl<C> ReplicaState<C> {
         let members_before = self.machine.members().clone();
         let released_permit_holders = ReleaseCache::holders(&entry.commands, self.machine.limiter());
 
-        let mut results = std::mem::take(&mut self.results);
         let mut registered = Vec::new();
-        self.machine.apply((index, term), entry, &mut results, &mut registered);
+        let events = self.machine.apply((index, term), entry, &mut registered);
 
-        self.monitor.record_quota_use(self.machine.limiter());
-        self.releases.record(&entry.commands, &results, released_permit_holders);
-        self.notify_apply_observer(committed, Some(entry), &results);
+        self.monitor.record_quota_use(&events, self.machine.limiter().now().cluster);
+        self.releases.record(&entry.commands, &events.results, released_permit_holders);
+        self.notify_apply_observer(committed, Some(entry), &events.results);
         let arrived_at = self.arrivals.take(index).unwrap_or(now.boot);
         self.update_clock(entry, index, term, arrived_at);
-        let removed_resources = removed_resources(entry, &results);
-        AppliedCommands { results, registered, removed_resources, members_before }
+        let removed_resources = removed_resources(entry, &events.results);
+        AppliedCommands { events, registered, removed_resources, members_before }
     }
 
     /// Announces the removed resources and the changed members. Call this after the leader's replies, because
     /// counting a reply would recreate a removed resource's metrics.
     pub fn finish_commands(&mut self, applied: AppliedCommands) {
-        self.results = applied.results;
-        self.results.clear();
+        self.machine.recycle(applied.events);
         for resource in applied.removed_resources {
             self.monitor.forget(&resource);
             self.observe(Observation::ResourceGone(resource));

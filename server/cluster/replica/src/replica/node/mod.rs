@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::{RawNode, StateRole, eraftpb::Entry as RaftEntry};
 use tollgate_history::ReleaseCache;
-use tollgate_limiter::{CommandResult, Stamp};
+use tollgate_limiter::Stamp;
 use tollgate_monitor::Monitor;
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
@@ -103,9 +103,6 @@ pub struct ReplicaState<C> {
     last_old_index: u64,
     /// The tick at which this node was removed from the configuration.
     removed_at_tick: Option<u64>,
-    /// A buffer for the results of a log entry's commands. It is reused to avoid allocations, and is empty
-    /// between entries.
-    results: Vec<CommandResult>,
 }
 
 impl<C> ReplicaState<C> {
@@ -148,7 +145,6 @@ impl<C> ReplicaState<C> {
             next_disk_transfer_tick: 0,
             is_shutting_down: false,
             removed_at_tick: None,
-            results: Vec::new(),
         };
         node.seed_election_timeout();
         Ok(node)

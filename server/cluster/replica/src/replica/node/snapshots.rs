@@ -190,7 +190,7 @@ impl<C> ReplicaState<C> {
         self.raw.mut_store().install(log_start, machine.conf_state());
         self.digests.restart(index, machine.digest())?;
         self.effects.push(Effect::Members(machine.members().clone()));
-        let gone = self.machine.limiter().resources_missing_in(machine.limiter());
+        let gone = self.machine.limiter().view().resources_missing_in(machine.limiter().view());
         self.effects.extend(gone.cloned().map(Observation::ResourceGone).map(Effect::Observe));
         // The snapshot's time may be arbitrarily old, so the clock must not take it for the present.
         self.clock.follow(AppliedStamp {

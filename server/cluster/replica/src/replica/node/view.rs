@@ -40,7 +40,7 @@ impl<C> ReplicaState<C> {
             answered_by: self.config.id,
             wall_lead: None,
             log_version: self.machine.log_version(),
-            requires_tokens: self.machine.limiter().tokens().are_required(),
+            requires_tokens: self.machine.limiter().view().tokens().are_required(),
             members: members.filter_map(|id| self.member_view(*id, role)).collect(),
         }
     }

@@ -125,12 +125,11 @@ impl TestLimiter {
 
     /// Applies a command, followed by any restrictions that the controller issues in reaction to it.
     fn apply(&mut self, command: Command) -> CommandOutcome {
-        let mut results = Vec::new();
-        self.limiter.apply(self.now, &[command], &mut results);
-        for restrict in self.controller.observe(&self.limiter) {
+        let mut events = self.limiter.apply(self.now, &[command]);
+        for restrict in self.controller.observe(&events, &self.limiter) {
             self.apply(restrict.into());
         }
-        results.remove(0).unwrap()
+        events.results.remove(0).unwrap()
     }
 }
 
@@ -149,7 +148,7 @@ fn a_refusal_that_is_reported_twice_reaches_the_controller_once() {
         ..Report::new(test.resource.name.clone(), CallOutcome::Throttled)
     };
     for expected_events in [1, 0] {
-        test.limiter.apply(test.now, &[report.clone().into()], &mut Vec::new());
-        assert_eq!(test.limiter.call_events().len(), expected_events);
+        let events = test.limiter.apply(test.now, &[report.clone().into()]);
+        assert_eq!(events.call_events.len(), expected_events);
     }
 }

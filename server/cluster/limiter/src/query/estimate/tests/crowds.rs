@@ -13,7 +13,7 @@ fn first_call_after(limits: Vec<Limit>, requests: u64) -> u64 {
         requests,
     };
     let ahead: Vec<_> = (0..30_000).map(queued).collect();
-    let step = limiter.estimate(stamp, &work(vec![calls(1)]), &ahead).unwrap().steps.remove(0);
+    let step = limiter.at(stamp).estimate(&work(vec![calls(1)]), &ahead).unwrap().steps.remove(0);
     assert_eq!(step.waiting_ahead, 30_000 * requests);
     step.first_call_after.unwrap().0 / seconds(1).0
 }
@@ -53,7 +53,7 @@ fn a_crowd_does_not_refill_the_planners_own_bucket() {
         requests: 1,
     };
     let ahead: Vec<_> = (0..500).map(queued).collect();
-    let step = limiter.estimate(stamp, &work, &ahead).unwrap().steps.remove(0);
+    let step = limiter.at(stamp).estimate(&work, &ahead).unwrap().steps.remove(0);
     let waited = step.first_call_after.unwrap().0 / seconds(1).0;
     assert!((590..=610).contains(&waited), "{waited} s");
 }

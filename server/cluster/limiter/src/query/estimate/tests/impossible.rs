@@ -43,7 +43,7 @@ fn an_invalid_step_is_rejected_with_its_index_and_field() {
         stamp,
         [resource(RESOURCE_NAME, vec![limit(LIMIT_NAME, token_bucket(1, 1, seconds(1))), by_consumer])],
     );
-    let rejected = |work: Work| limiter.estimate(stamp, &work, &[]).unwrap_err();
+    let rejected = |work: Work| limiter.at(stamp).estimate(&work, &[]).unwrap_err();
     let invalid_field_of_second_step = |work: Work| match rejected(work) {
         WorkRejection { step: 1, rejection: CommandError::Invalid(violation) } => violation.field,
         other => panic!("{other:?}"),

@@ -149,7 +149,7 @@ fn waiting_requests_are_granted_before_the_planned_work() {
     };
     let ahead =
         [ahead(RESOURCE_NAME, "crm", 60), ahead(RESOURCE_NAME, "sync", 50), ahead("other/one", "sync", 9)];
-    let step = limiter.estimate(stamp, &work(vec![calls(100)]), &ahead).unwrap().steps.remove(0);
+    let step = limiter.at(stamp).estimate(&work(vec![calls(100)]), &ahead).unwrap().steps.remove(0);
 
     // Only the 110 requests for this resource count. Of the 210 calls in all, 10 pass at once and 200 take 20
     // s.

@@ -80,8 +80,7 @@ fn limiter_with_limit(stamp: Stamp, kind: LimitKind) -> Limiter {
 }
 
 fn apply(limiter: &mut Limiter, stamp: Stamp, command: Command) -> CommandOutcome {
-    let mut results = Vec::new();
-    limiter.apply(stamp, &[command], &mut results);
+    let mut results = limiter.apply(stamp, &[command]).results;
     results.remove(0).unwrap()
 }
 
@@ -107,7 +106,7 @@ fn work(steps: Vec<WorkStep>) -> Work {
 }
 
 fn estimate(limiter: &Limiter, stamp: Stamp, steps: Vec<WorkStep>) -> WorkEstimate {
-    limiter.estimate(stamp, &work(steps), &[]).unwrap()
+    limiter.at(stamp).estimate(&work(steps), &[]).unwrap()
 }
 
 /// Estimates one step on a resource with one limit.

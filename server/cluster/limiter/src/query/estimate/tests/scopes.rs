@@ -88,7 +88,7 @@ fn a_per_subject_limit_is_multiplied_by_the_number_of_subjects() {
     };
     let estimate_for = |kind: LimitKind, subjects: u64, step: WorkStep| {
         let work = Work { subjects, ..work(vec![step]) };
-        limiter_with_mailbox_limit(kind).estimate(stamp, &work, &[]).unwrap().steps.remove(0)
+        limiter_with_mailbox_limit(kind).at(stamp).estimate(&work, &[]).unwrap().steps.remove(0)
     };
     let minute = || fixed_window(6_000, seconds(60));
 

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::{
     health::{
-        pace::{Pace, Probing},
+        Pace,
+        pace::Probing,
         rates::{Rates, WINDOW_MAX, per_second, share, time_for},
         replay::load::Burst,
     },
