@@ -7,12 +7,18 @@
 //! # One round
 //!
 //! 1. [`Scheduler::submit`] admits a request.
-//! 2. [`Scheduler::next_batch`] chooses the commands of the next log entry. The leader proposes that
-//!    [`Batch`], and returns it with [`Scheduler::proposed`] or [`Scheduler::dropped`].
-//! 3. Once the entry is committed, the leader takes its commands with [`Scheduler::take_committed`], and
+//! 2. The leader calls [`Scheduler::set_time`], and asks [`Scheduler::has_work`]. If the log has room, it
+//!    takes the [`Scheduler::backdated_batches`] and then the [`Scheduler::next_batch`]. Otherwise it calls
+//!    [`Scheduler::time_out_waiters`].
+//! 3. The leader proposes each [`Batch`] as one entry, and returns it with [`Scheduler::proposed`] or
+//!    [`Scheduler::dropped`]. It may instead discard an empty batch.
+//! 4. Once the entry is committed, the leader takes its commands with [`Scheduler::take_committed`], and
 //!    applies them between [`Scheduler::before_apply`] and [`Scheduler::after_apply`]. [`Scheduler::finish`]
 //!    then gets the results.
-//! 4. After each of these steps, [`Scheduler::take_exits`] yields the requests that have ended.
+//!
+//! The leader begins a round after every event, and at [`Scheduler::next_wake`]. Between rounds, it passes on
+//! cancellations and heartbeats, and calls [`Scheduler::check_workers`] and [`Scheduler::sweep_jobs`] on each
+//! tick. Any of these steps can end requests, which [`Scheduler::take_exits`] yields.
 //!
 //! [`requests`] lists the stages in which a request can wait, and [`Ending`] the ways in which it can end.
 //!
@@ -110,9 +116,8 @@ impl<C> Scheduler<C> {
     }
 
     /// Ends all requests, because the leader's term is over.
-    pub fn step_down(mut self) -> Vec<Exit<C>> {
-        self.requests.exit_all();
-        self.take_exits().collect()
+    pub fn step_down(self) -> Vec<Exit<C>> {
+        self.requests.exit_all()
     }
 
     /// The permits that never reached their clients, and whose return is not applied yet.
@@ -139,7 +144,7 @@ impl<C> Scheduler<C> {
         &self.requests.waiting
     }
 
-    /// The latest time, by the monotonic clock, at which to ask for the next batch.
+    /// The latest time, by the monotonic clock, at which to begin a round if no event comes first.
     pub fn next_wake(&self) -> Option<Nanos> {
         self.checks.next_wake(self.queue())
     }

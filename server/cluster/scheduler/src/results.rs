@@ -19,6 +19,7 @@ impl<C> Scheduler<C> {
         events: &mut Events,
         context: Context<'_>,
     ) {
+        assert_eq!(events.results.len(), tickets.len(), "each command needs its result");
         self.call_times.record(&commands, &events.results, context.releases);
         self.checks.on_batch_applied(self.requests.has_held());
         for ((command, ticket), result) in commands.into_iter().zip(tickets).zip(events.results.drain(..)) {

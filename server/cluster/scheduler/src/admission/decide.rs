@@ -6,11 +6,12 @@
 //! wait, which gets its reply when the waiting queue is next checked. A request of low priority also joins
 //! the queue if it may have to wait for a turn.
 //!
-//! A retry is never denied without the log, because its earlier attempt may have been granted.
+//! A retry is never denied in this step, because its earlier attempt may have been granted. It goes through
+//! the log, or goes to wait once the entries before it are applied.
 //!
 //! A template's instance is created by its first request. The waiting queue cannot hold a request for an
-//! instance that does not exist yet, so such a request is proposed at once. If it is denied, it then goes to
-//! wait.
+//! instance that does not exist yet, so such a request is proposed at once, unless the template itself
+//! refuses it. If the log denies it, it then goes to wait.
 
 use tollgate_limiter::{CommandOutcome, UrgentTraffic};
 
@@ -64,12 +65,12 @@ impl<C> Scheduler<C> {
     ) {
         let Context { limiter, now, .. } = context;
         let request = &self.requests[&open.ticket];
-        let refusal = if batch.is_known_to_have_room(&open.acquire) {
+        let denial_or_error = if batch.is_known_to_have_room(&open.acquire) {
             None
         } else {
             limiter.at(now.stamp).denial_or_error(&open.acquire)
         };
-        match refusal {
+        match denial_or_error {
             Some(Ok(CommandOutcome::Denied(_))) if request.has_wait_left(now.monotonic) => {
                 self.send_to_wait(open, context)
             }

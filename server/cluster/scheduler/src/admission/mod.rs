@@ -23,7 +23,7 @@ pub struct Submission<C> {
     pub command: Command,
     /// The attempt's number: 0 or 1 for the first.
     pub attempt: u32,
-    /// How long a permit request may wait. If `None`, it is decided at once.
+    /// How long a permit request may wait. If `None`, it waits for no capacity.
     pub wait: Option<Wait>,
     /// The session of the worker, if it has named one.
     pub session: Option<SessionId>,

@@ -16,7 +16,8 @@ const BACKDATED_GRANTS_MAX: usize = 64;
 
 impl<C> Scheduler<C> {
     /// Returns a batch for each waiting request for which a token bucket had capacity at some moment since
-    /// the last log entry. Propose them in order, before [`Scheduler::next_batch`].
+    /// the last log entry. A batch is empty if its request was refused. Propose them in order, before
+    /// [`Scheduler::next_batch`].
     ///
     /// A small bucket can fill up between two commits, and further refill is then lost. Waiting requests
     /// would get only a fraction of the bucket's rate. So each such request gets its own log entry, backdated

@@ -8,7 +8,8 @@ use tollgate_queue::QueueTime;
 
 use crate::Ticket;
 
-/// The maximum number of commands in one batch.
+/// The number of commands at which a batch takes no more from the command queue. A few waiting requests can
+/// follow.
 pub const COMMANDS_MAX: usize = 4_096;
 
 /// The size at which a batch accepts no more commands. This keeps its log entry well below the size limit of

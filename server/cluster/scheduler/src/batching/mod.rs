@@ -28,8 +28,8 @@ impl<C> Scheduler<C> {
         !self.requests.queued.is_empty() || self.requests.has_held() || self.checks.is_due(self.queue(), now)
     }
 
-    /// Chooses the commands of the next log entry. If the applied state already denies a request, the request
-    /// ends at once, without an entry. The batch may be empty.
+    /// Chooses the commands of the next log entry. Requests that are not chosen go to wait, or end without an
+    /// entry. The batch may be empty.
     pub fn next_batch(&mut self, context: Context<'_>) -> Batch {
         let mut batch = Batch::new(context.now, self.queued_count());
         self.decide_held_retries(&mut batch, context);

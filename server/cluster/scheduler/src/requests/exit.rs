@@ -15,7 +15,8 @@ pub struct Exit<C> {
     pub caller: C,
     /// How the request has ended.
     pub ending: Ending,
-    /// How long the request has waited for a leader and in the waiting queue, including earlier attempts.
+    /// How long the request had waited, including earlier attempts, when it was last chosen, denied or
+    /// cancelled in the waiting queue.
     pub waited: Nanos,
     /// The wait that the client had asked for.
     pub wait: Option<Wait>,
@@ -32,7 +33,7 @@ pub enum Ending {
     Decided {
         /// The request.
         acquire: Arc<Acquire>,
-        /// The limiter's result.
+        /// The grant, the denial or the error.
         result: Box<CommandResult>,
         /// For a denied job, the result to send instead. It says when the job should come back.
         for_job: Option<Box<CommandResult>>,
@@ -89,8 +90,8 @@ pub enum FullQueue {
     #[error("all resources together")]
     #[n(2)]
     Cluster,
-    /// One access token has too many waiting requests, counted over all resources. A token may fill only a
-    /// part of the cluster's queue.
+    /// The team of one access token has too many requests that may wait, counted over all resources. A team
+    /// may fill only a part of the cluster's queue.
     #[error("the bearer of this token, at all resources")]
     #[n(3)]
     Token,

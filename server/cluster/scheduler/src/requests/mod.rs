@@ -1,22 +1,31 @@
 //! The table of all requests. This file makes every change of stage, and has the only exit.
 //!
-//! | [`Stage`] | the request waits | until | and then is |
+//! | [`Stage`] | the request waits | until | and then |
 //! |---|---|---|---|
-//! | `Queued` | in the [`CommandQueue`] | the next batch is built | in any other stage, or denied |
-//! | `Held` | among the held retries | the entries before it are applied | `Proposed`, or it goes to wait |
-//! | `Waiting` | in the [`WaitingQueue`] | it is next and has room, or its time is up | `Proposed` or denied; `Parked` if its worker falls silent |
-//! | `Parked` | with its silent worker | a heartbeat comes, or its time is up | back to wait, or denied |
-//! | `Proposed` | in a [`Batch`] | its entry is applied or dropped | answered; back to wait if it found no room and has time left |
+//! | `Queued` | in the [`CommandQueue`] | a batch with room is built | it is `Proposed` or `Held`, goes to wait, or is denied |
+//! | `Held` | among the held retries | the entries before it are applied | it is `Proposed`, or goes to wait |
+//! | `Waiting` | in the [`WaitingQueue`] | it is next and has room | it is `Proposed`, or refused if its token has ended |
+//! | | | its time is up, or it can never fit | it is denied |
+//! | | | its worker falls silent | it is `Parked` |
+//! | | | its instance is removed | it is `Queued` |
+//! | | | its next long poll arrives | it ends, and that poll has its place |
+//! | `Parked` | with its silent worker | the worker sends anything | it goes to wait |
+//! | | | its time is up | it is denied |
+//! | `Proposed` | in a [`Batch`] | its entry is applied | it ends, or goes to wait if it found no room and has time left |
+//! | | | its entry is dropped | it is refused, or goes to wait if it has time left |
 //!
-//! Each request begins as `Queued`. A command other than a permit request is only ever `Queued` and
+//! Each request begins as `Queued`, and a command other than a permit request is only ever `Queued` and
 //! `Proposed`. A request that *goes to wait* becomes `Waiting`, with the exceptions that
-//! [`Scheduler::send_to_wait`] lists.
+//! [`Scheduler::send_to_wait`] lists. Only `Waiting` and `Parked` requests time out. The end of the leader's
+//! term ends the requests of all stages.
 //!
-//! The place in which a request waits owns its [`Ticket`]. There is one ticket for each request, and
-//! [`Requests::exit`] consumes it, so a request is in one place at a time, and cannot end twice.
+//! The place in which a request waits owns its [`Ticket`]. Other files take a ticket out of its place to
+//! decide the request, and must hand it back to this file, for the next stage or for [`Requests::exit`]. A
+//! ticket cannot be copied, so a request is in one place at a time, and cannot end twice.
 //!
-//! A cancelled request leaves at once if it is `Waiting`. In any other stage it is marked, and leaves instead
-//! of its next step. If it is already `Proposed`, its result still goes out, so that a permit is given back.
+//! A client can cancel a request that has asked to wait. The request leaves at once if it is `Waiting`. In
+//! any other stage it is marked, and leaves without a reply instead of its next step. Only a final result
+//! from the log still goes out, because the node gives back the permit of a reply that it cannot deliver.
 //!
 //! [`Scheduler::send_to_wait`]: crate::Scheduler::send_to_wait
 
@@ -106,17 +115,17 @@ struct WorkerRequests {
 impl<C> Requests<C> {
     /// Adds a new request, as `Queued`.
     pub fn admit(&mut self, number: CallNumber, caller: C, request: Request, command: Command) {
-        if let Some(team) = request.waiting_team() {
+        if let Some(team) = request.team_if_may_wait() {
             *self.count_by_team.entry(team).or_default() += 1;
         }
         let row = Box::new(Row { request, caller, stage: Stage::Queued, is_cancelled: false });
         let replaced = self.table.insert(number, row);
-        debug_assert!(replaced.is_none(), "call {number} was submitted twice");
+        assert!(replaced.is_none(), "call {number} was submitted twice");
         self.queued.push(command, Ticket(number));
     }
 
     /// Makes a request `Queued` again, so that it is decided anew.
-    pub fn queue_again(&mut self, open: OpenAcquire) {
+    pub fn return_to_command_queue(&mut self, open: OpenAcquire) {
         self.set_stage(open.ticket.0, Stage::Queued);
         self.queued.push(Command::Acquire(open.acquire), open.ticket);
     }
@@ -128,7 +137,7 @@ impl<C> Requests<C> {
     }
 
     /// Makes a request `Waiting`, for at most `max_wait`. Returns it if the waiting queue is full.
-    pub fn enqueue(
+    pub fn make_waiting(
         &mut self,
         open: OpenAcquire,
         max_wait: Nanos,
@@ -152,19 +161,19 @@ impl<C> Requests<C> {
 
     /// If the request is the next attempt of a long poll that is `Waiting`, gives it that place, and ends the
     /// poll. Otherwise returns the request.
-    pub fn take_over_long_poll(&mut self, open: OpenAcquire, now: Nanos) -> Option<OpenAcquire> {
+    pub fn take_over_long_poll(&mut self, open: OpenAcquire, now: Nanos) -> Result<(), OpenAcquire> {
         let number = open.ticket.0;
         let request_of = |ticket: &Ticket| &self.table.get(&ticket.0).expect(HAS_ROW).request;
         let is_followed =
             |earlier: &Ticket| request_of(&open.ticket).follows_long_poll(request_of(earlier), now);
         let Some((id, place)) = self.waiting.earlier_attempt(&open.acquire, is_followed) else {
-            return Some(open);
+            return Err(open);
         };
         let poll = mem::replace(place, open.ticket);
         self.row_mut(number).request.attempt = self[&poll].attempt;
         self.set_stage(number, Stage::Waiting(id));
         self.exit(poll, Ending::NextPollArrived);
-        None
+        Ok(())
     }
 
     /// Makes a request of a silent worker `Parked`.
@@ -177,7 +186,7 @@ impl<C> Requests<C> {
     pub fn park_waiting(&mut self, worker: &Worker) {
         let Some(requests) = self.by_worker.get(worker) else { return };
         for number in requests.waiting.clone() {
-            if let Some(open) = self.leave_queue(number) {
+            if let Some(open) = self.take_waiting(number) {
                 self.park(worker, open);
             }
         }
@@ -197,9 +206,9 @@ impl<C> Requests<C> {
             return;
         }
         row.is_cancelled = true;
-        let team = row.request.waiting_team();
+        let team = row.request.team_if_may_wait();
         self.uncount(team);
-        if let Some(open) = self.leave_queue(number) {
+        if let Some(open) = self.take_waiting(number) {
             self[&open.ticket].count_wait(now);
             self.exit(open.ticket, Ending::Cancelled { was_waiting: true });
         }
@@ -214,9 +223,8 @@ impl<C> Requests<C> {
         Some(open)
     }
 
-    /// Ends all requests, in the order of their numbers. The places keep their tickets, so they must not be
-    /// used afterwards.
-    pub fn exit_all(&mut self) {
+    /// Ends all requests, in the order of their numbers, and drops the places with their tickets.
+    pub fn exit_all(mut self) -> Vec<Exit<C>> {
         let mut numbers = Vec::from_iter(self.table.keys().copied());
         numbers.sort_unstable();
         for number in numbers {
@@ -224,17 +232,19 @@ impl<C> Requests<C> {
             let refusal = if was_proposed { Refusal::OutcomeUnknown } else { Refusal::NotLeader };
             self.exit(Ticket(number), Ending::Refused(refusal));
         }
+        self.exits
     }
 
     /// The only exit. Removes a request from the table and from every index, and hands its caller out.
     pub fn exit(&mut self, ticket: Ticket, ending: Ending) {
         let Row { request, caller, stage, is_cancelled } = *self.table.remove(&ticket.0).expect(HAS_ROW);
-        if let (Stage::Waiting(_), Some(worker)) = (stage, request.waiting_worker()) {
+        if let (Stage::Waiting(_), Some(worker)) = (stage, request.worker_if_may_wait()) {
             update_worker(&mut self.by_worker, worker, |requests| requests.waiting.remove(&ticket.0));
         }
         if !is_cancelled {
-            self.uncount(request.waiting_team());
+            self.uncount(request.team_if_may_wait());
         }
+        // A refusal holds no permit, so a client that has gone does not need it.
         let ending = match ending {
             Ending::Refused(_) if is_cancelled => Ending::Cancelled { was_waiting: false },
             ending => ending,
@@ -246,7 +256,7 @@ impl<C> Requests<C> {
     fn set_stage(&mut self, number: CallNumber, stage: Stage) -> &mut Row<C> {
         let row = self.table.get_mut(&number).expect(HAS_ROW);
         let previous = mem::replace(&mut row.stage, stage);
-        if let Some(worker) = row.request.waiting_worker() {
+        if let Some(worker) = row.request.worker_if_may_wait() {
             if let Stage::Waiting(_) = stage {
                 self.by_worker.entry(worker.clone()).or_default().waiting.insert(number);
             } else if let Stage::Waiting(_) = previous {
@@ -302,7 +312,7 @@ impl<C> Requests<C> {
     }
 
     /// Takes a request out of the waiting queue, if it is `Waiting`.
-    fn leave_queue(&mut self, number: CallNumber) -> Option<OpenAcquire> {
+    fn take_waiting(&mut self, number: CallNumber) -> Option<OpenAcquire> {
         let Stage::Waiting(id) = self.row(number).stage else { return None };
         self.waiting.leave(id).map(OpenAcquire::from)
     }

@@ -58,12 +58,12 @@ impl Request {
     }
 
     /// The request's team, if the request may wait.
-    pub fn waiting_team(&self) -> Option<TokenId> {
+    pub fn team_if_may_wait(&self) -> Option<TokenId> {
         self.team.filter(|_| self.may_wait())
     }
 
     /// The request's worker, if the request may wait.
-    pub fn waiting_worker(&self) -> Option<&Worker> {
+    pub fn worker_if_may_wait(&self) -> Option<&Worker> {
         self.worker.as_ref().filter(|_| self.may_wait())
     }
 

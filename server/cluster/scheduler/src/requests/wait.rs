@@ -20,7 +20,8 @@ pub struct Wait {
     /// The client will ask again after a denial.
     #[cbor(n(3), default, skip_if = "std::ops::Not::not")]
     pub asks_again: bool,
-    /// The request has low priority, and shares its response with others, so it takes no turns.
+    /// The request has low priority, and its client has sent it with others that share one response, so it
+    /// takes no turns. This has nothing to do with the scheduler's batches.
     #[cbor(n(4), default, skip_if = "std::ops::Not::not")]
     pub is_in_batch: bool,
     /// The job that sends the request, and comes back after a denial.

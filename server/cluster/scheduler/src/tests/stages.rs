@@ -132,3 +132,58 @@ fn a_job_in_line_returns_later_if_calls_take_longer() {
     };
     assert!(time_to_return(10) < time_to_return(20));
 }
+
+#[test]
+fn a_request_for_a_missing_instance_is_proposed_and_goes_to_wait_if_the_log_denies_it() {
+    let name = ResourceName::or_template("crm/*").unwrap();
+    let template = Resource { name, instances: Some(Default::default()), ..resource() };
+    let mut leader = Leader::with_resource(template);
+    let instance = ResourceName::new("crm/acme").unwrap();
+    let [first, second] = [(); 2].map(|()| {
+        leader.submit(Submission { command: Acquire::new(instance.clone()).into(), ..waiting("a") })
+    });
+    assert_eq!(leader.propose().len(), 2);
+
+    leader.commit();
+    leader.grant(first);
+    assert!(leader.ending(second).is_none());
+    assert_eq!(leader.scheduler.queue().count(&instance), 1);
+}
+
+#[test]
+fn a_new_leader_waits_for_resent_requests_and_serves_the_oldest_first() {
+    let (mut leader, permit) = Leader::with_taken_slot();
+    leader.scheduler.begin_grace_period(leader.node.now.monotonic);
+    let resent =
+        |id, seconds| Submission { wait: Some(Wait::new(MINUTE, Nanos::from_secs(seconds))), ..waiting(id) };
+    leader.submit(resent("newer", 1));
+    leader.round();
+    leader.run(release(permit));
+    let older = leader.submit(resent("older", 2));
+    assert_eq!(leader.propose(), []);
+
+    leader.pass(Nanos::from_secs(1));
+    leader.round();
+    leader.grant(older);
+}
+
+#[test]
+fn grants_that_a_small_bucket_allowed_between_two_rounds_are_backdated() {
+    let interval = Nanos::from_millis(10);
+    let bucket =
+        LimitKind::TokenBucket(TokenBucket { capacity: 1, refill_amount: 1, refill_period: interval });
+    let limit = Limit::new(LimitName::new("bucket").unwrap(), bucket);
+    let mut leader = Leader::with_resource(Resource::new(resource_name(), vec![limit]));
+    for id in 0..10 {
+        leader.submit(waiting(&id.to_string()));
+    }
+    leader.round();
+    leader.round();
+
+    let began = leader.node.now;
+    leader.node.now = began.after(Nanos::from_millis(35));
+    leader.scheduler.set_time(leader.node.now);
+    let batches = leader.scheduler.backdated_batches(leader.node.context());
+    let times = batches.iter().map(|batch| batch.time().stamp.cluster.since(began.stamp.cluster));
+    assert_eq!(Vec::from_iter(times), [10, 20, 30].map(Nanos::from_millis));
+}

@@ -9,7 +9,7 @@
 //!
 //! # The queue and the log
 //!
-//! * The queue tests its choices on the applied state, so that only requests that will be granted are
+//! * The queue tests its choices on the applied state, so that few requests that will be denied are
 //!   proposed. That state lacks the pending proposals, so the queue normally skips a resource until its
 //!   proposed requests are applied.
 //! * That pause would waste free concurrency slots, and the refill of a small token bucket
@@ -63,25 +63,25 @@ impl<C> Scheduler<C> {
         let now = context.now.monotonic;
         let request = &self.requests[&open.ticket];
         if context.limiter.view().missing_instance(&open.acquire).is_some() {
-            return self.requests.queue_again(open);
+            return self.requests.return_to_command_queue(open);
         }
-        if let Some(worker) = request.waiting_worker().filter(|worker| self.sessions.is_paused(worker)) {
+        if let Some(worker) = request.worker_if_may_wait().filter(|worker| self.sessions.is_paused(worker)) {
             return self.requests.park(&worker.clone(), open);
         }
         if request.is_retry && request.has_wait_left(now) {
-            let Some(without_place) = self.requests.take_over_long_poll(open, now) else { return };
+            let Err(without_place) = self.requests.take_over_long_poll(open, now) else { return };
             open = without_place;
         }
         // The job is decided again instead of denied here, because a retry must go through the log.
         if self.is_job_waiting_in_vain(&open, context) {
             self.requests[&open.ticket].cut_wait_short(now);
-            return self.requests.queue_again(open);
+            return self.requests.return_to_command_queue(open);
         }
         // The request may come from the queue of the previous leader, and should regain its position.
         if self.requests[&open.ticket].has_waited_before() {
             self.checks.resent.record(open.acquire.resources(), now);
         }
-        self.enqueue_or_refuse(open, context);
+        self.wait_or_refuse(open, context);
     }
 
     /// Sends a request that was `Proposed` or `Parked` to wait, unless its client has cancelled it.
@@ -143,22 +143,23 @@ impl<C> Scheduler<C> {
         self.requests[&open.ticket].count_wait(context.now.monotonic);
         if result.is_err() && context.limiter.view().missing_instance(&open.acquire).is_some() {
             // The request's instance has been removed meanwhile. Proposing the request creates it again.
-            self.requests.queue_again(open);
+            self.requests.return_to_command_queue(open);
         } else {
             self.answer(open, Box::new(result), context);
         }
     }
 
-    fn enqueue_or_refuse(&mut self, open: OpenAcquire, context: Context<'_>) {
+    fn wait_or_refuse(&mut self, open: OpenAcquire, context: Context<'_>) {
         let Context { limiter, now, .. } = context;
         let max_wait = self.requests[&open.ticket].wait_left(now.monotonic);
-        let entered = match self.requests.enqueue(open, max_wait, context) {
-            // A request that cannot wait for its turn skips it.
+        let entered = match self.requests.make_waiting(open, max_wait, context) {
+            // The limits have room, and only its low priority makes the request wait for a turn. So instead
+            // of being refused, it enters without time to wait, for one check.
             Err((open, _))
                 if limiter.view().takes_turns(&open.acquire)
                     && limiter.at(now.stamp).denial_or_error(&open.acquire).is_none() =>
             {
-                self.requests.enqueue(open, Nanos::ZERO, context)
+                self.requests.make_waiting(open, Nanos::ZERO, context)
             }
             entered => entered,
         };

@@ -84,8 +84,7 @@ fn resource_to_recheck<'a>(command: &'a Command, result: &CommandResult) -> Opti
         Ok(CommandOutcome::Denied(_)) | Err(_) => requested_resource(command),
         Ok(CommandOutcome::Granted(grant)) if grant.replayed => requested_resource(command),
         Ok(CommandOutcome::Restricted) => restricted_resource(command),
-        // An administrative change, such as a higher limit, can unblock requests. Invalidating cached
-        // responses cannot.
+        // An administrative change, such as a higher limit, can unblock requests.
         Ok(_) => command.administered_resource(),
     }
 }
