@@ -9,6 +9,8 @@ use tracing::{
     info, warn,
 };
 
+use crate::LOG_TARGET;
+
 /// The maximum number of changes that are logged for the instances of one template in one [`PERIOD`].
 const LOGGED_MAX: u64 = 10;
 
@@ -40,7 +42,7 @@ impl CircuitLog {
             let is_over = now.saturating_sub(*began) >= PERIOD;
             if is_over && *changes > LOGGED_MAX {
                 let omitted = *changes - LOGGED_MAX;
-                warn!(%resource, omitted, "more circuits of instances have opened or closed; see `tollgate resource why`");
+                warn!(target: LOG_TARGET, %resource, omitted, "more circuits of instances have opened or closed; see `tollgate resource why`");
             }
             !is_over
         });
@@ -61,10 +63,13 @@ fn log(CircuitChange { resource, key, circuit }: &CircuitChange) {
     // The outcome of the call that last opened the circuit.
     let last = circuit.opened_by.map(debug);
     match circuit.state {
-        CircuitState::Closed => info!(%resource, %key, times, open_for, "a circuit has closed"),
+        CircuitState::Closed => {
+            info!(target: LOG_TARGET, %resource, %key, times, open_for, "a circuit has closed")
+        }
         CircuitState::Open | CircuitState::HalfOpen => {
             let left = display(circuit.left);
             warn!(
+                target: LOG_TARGET,
                 %resource, %key, times, open_for, last, failures_in_row, failures, calls, left,
                 "a circuit has opened"
             );

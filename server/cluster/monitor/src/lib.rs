@@ -47,6 +47,9 @@ use self::{
     stopped_consumers::StoppedConsumers, waiting::Backlogs,
 };
 
+/// Operators' log filters know all of the leader's messages by the replica's name.
+const LOG_TARGET: &str = "tollgate_replica";
+
 /// The observations of one node.
 #[derive(Default)]
 pub struct Monitor {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use tollgate_limiter::{Acquire, CommandError, Limiter, Nanos, ResourceName, StateBound};
 use tracing::warn;
 
-use crate::ReachedBound;
+use crate::{LOG_TARGET, ReachedBound};
 
 /// A bound is reported once its first and its last refusal are this far apart.
 const REPORTED_AFTER: Nanos = Nanos::from_secs(60);
@@ -58,7 +58,7 @@ impl ReachedBounds {
         streak.last_at = now;
         streak.refused += 1;
         if streak.is_reported() && !was_reported {
-            warn!(%resource, refused = streak.refused, "requests keep failing at a bound: {error}");
+            warn!(target: LOG_TARGET, %resource, refused = streak.refused, "requests keep failing at a bound: {error}");
         }
     }
 

@@ -35,6 +35,9 @@ const CHECK_INTERVAL: Nanos = Nanos::from_millis(200);
 /// A gap of this length between two checks means that the leader's own process was stalled.
 const STALL_THRESHOLD: Nanos = Nanos::from_secs(1);
 
+/// Operators' log filters know all of the leader's messages by the replica's name.
+const LOG_TARGET: &str = "tollgate_replica";
+
 /// The sessions of all workers. Times are by the leader's monotonic clock.
 #[derive(Default)]
 pub struct Sessions {
@@ -84,6 +87,7 @@ impl<C> Scheduler<C> {
         }
         if silent_permits > 0 {
             tracing::warn!(
+                target: LOG_TARGET,
                 calls = silent_permits,
                 "a worker with running calls has sent no heartbeat for {FREE_AFTER}"
             );
