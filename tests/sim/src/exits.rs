@@ -74,13 +74,13 @@ impl Simulation {
         }
     }
 
-    /// Fails the run if the replica no longer has a command that has not left. Call this when all of the
-    /// replica's effects have been performed.
+    /// Fails the run if a command has not left a node that does not lead. Call this when all of the replica's
+    /// effects have been performed.
     pub(super) fn check_open_commands(&mut self, id: NodeId) {
         let Some(running) = self.running(id) else { return };
-        let (kept, open) = (running.replica.open_command_count(), running.commands.open_count);
-        if kept != open {
-            self.fail("exits", format!("node {id} keeps {kept} commands, but {open} have not left"));
+        let open = running.commands.open_count;
+        if open > 0 && running.replica.leads_in().is_none() {
+            self.fail("exits", format!("node {id} does not lead, but {open} of its commands have not left"));
         }
     }
 

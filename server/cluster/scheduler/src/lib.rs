@@ -129,11 +129,6 @@ impl<C> Scheduler<C> {
         })
     }
 
-    /// The number of requests, in all stages.
-    pub fn request_count(&self) -> usize {
-        self.requests.len()
-    }
-
     /// The number of commands that wait for the next batch.
     pub fn queued_count(&self) -> usize {
         self.requests.queued.len()

@@ -30,12 +30,6 @@ impl<C> Replica<C> {
         self.leader.as_ref().and_then(|leader| leader.scheduler().next_wake())
     }
 
-    /// The number of clients' commands that have neither a reply nor an
-    /// [`Effect::Discard`](super::Effect::Discard) yet.
-    pub fn open_command_count(&self) -> usize {
-        self.leader.as_ref().map_or(0, |leader| leader.scheduler().request_count())
-    }
-
     /// Whether this node leads, and replies to calls.
     pub fn is_serving(&self) -> bool {
         self.role() == Role::Serving

@@ -320,10 +320,6 @@ impl<C> Requests<C> {
 
 /// Lookups.
 impl<C> Requests<C> {
-    pub fn len(&self) -> usize {
-        self.table.len()
-    }
-
     pub fn has_held(&self) -> bool {
         !self.held.is_empty()
     }
