@@ -5,9 +5,9 @@
 //! digest on every node. The Raft replica around it decides *when* a command is applied and which caller gets
 //! the reply. Only this crate decides what a command does.
 //!
-//! [`Limiter::apply`] is the only way to change the state, and returns what happened as [`Events`]. Questions
-//! go to a [`View`], or to a [`DryRun`] of commands that are not applied yet. The vocabulary is in [`model`],
-//! a crate that the proxy and the commands use too.
+//! Only [`Limiter::apply`] and [`Limiter::raise_log_version`] change the state, and `apply` returns what
+//! happened as [`Events`]. Questions go to a [`View`], or to a [`DryRun`] of commands that are not applied
+//! yet. The vocabulary is in [`model`], a crate that the proxy and the commands use too.
 //!
 //! Each topic has a folder with its state, its commands and its tests. Its state is private, so other topics
 //! can change it only through the methods of these types:

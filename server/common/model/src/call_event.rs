@@ -7,7 +7,7 @@ use super::{
 };
 
 /// A grant, or the outcome of a call.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallEvent {
     /// The resource that is called.
     pub resource: ResourceName,
@@ -29,7 +29,7 @@ pub struct CallEvent {
 }
 
 /// The steps in the life of a call.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallEventKind {
     /// The call has got its permit.
     Granted,
@@ -47,7 +47,7 @@ pub enum CallEventKind {
 }
 
 /// The first report of a call's failure.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallFailure {
     /// How the call failed.
     pub kind: FailureKind,
@@ -79,7 +79,7 @@ pub enum FailureKind {
 }
 
 /// How full a limit's counter was when a call failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitUse {
     /// The limit's name.
     pub limit: LimitName,

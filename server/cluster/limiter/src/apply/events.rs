@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// The events of one log entry, each kind in order.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     /// The result of each command.
     pub results: Vec<CommandResult>,

@@ -23,7 +23,7 @@ use crate::{
 
 /// The limiter's state machine. Cloning is cheap because clones share unchanged memory, so a snapshot can be
 /// encoded in the background while grants continue.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limiter {
     /// The timestamp of the last applied log entry.
     pub(crate) now: Stamp,
@@ -58,20 +58,6 @@ stored_fields!(Limiter {
     results: Results,
     counter_bytes: CounterBytes,
 });
-
-/// Compares the state, which the events are no part of.
-impl PartialEq for Limiter {
-    fn eq(&self, other: &Limiter) -> bool {
-        (self.now, self.last_wall_step, self.log_version)
-            == (other.now, other.last_wall_step, other.log_version)
-            && (self.digest, self.circuits_opened) == (other.digest, other.circuits_opened)
-            && (&self.resources, &self.catalog, &self.permits)
-                == (&other.resources, &other.catalog, &other.permits)
-            && (&self.results, &self.counter_bytes) == (&other.results, &other.counter_bytes)
-    }
-}
-
-impl Eq for Limiter {}
 
 /// The number of fields that the snapshots of every release have.
 const REQUIRED_FIELDS: u64 = 8;

@@ -54,6 +54,9 @@ pub(crate) fn most_within(params: CounterParams<'_>, span: Nanos) -> Option<u64>
         }
         LimitKind::FixedWindow(_) => amount * (span / period + 2),
         // A bucket can grant its whole amount at once, plus everything that refills during the span.
-        _ => amount + (span * u128::from(kind.amount_per_period())).div_ceil(period),
+        LimitKind::TokenBucket(_) | LimitKind::LeakyBucket(_) => {
+            amount + (span * u128::from(kind.amount_per_period())).div_ceil(period)
+        }
+        LimitKind::Concurrency(_) => return None,
     }))
 }

@@ -19,7 +19,8 @@
 //!   own. It saturates at 2^128, which the fastest refill would take ten billion years to repay.
 //!
 //! A new kind of limit needs its own file here, and a variant of [`RateCounter`]. The compiler then names the
-//! matches to extend: most are in this folder, and two files of `query` predict the kind's waits.
+//! matches to extend: most are in this folder, and two files of `query` predict the kind's waits. Also review
+//! the places that treat one kind specially: search for the most similar kind's name.
 
 use crate::model::{FixedWindow, LimitKind, LogVersion, Nanos, SlidingWindow};
 

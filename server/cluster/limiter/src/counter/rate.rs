@@ -246,7 +246,14 @@ impl RateCounter {
                 KindParams::SlidingWindow(old),
                 KindParams::SlidingWindow(new),
             ) => Self::SlidingWindow(counter.carry_over(old, new, now)),
-            _ => unreachable!("a limit never changes its kind: an update that tries is refused"),
+            (
+                Self::TokenBucket(_)
+                | Self::LeakyBucket(_)
+                | Self::CalendarWindow(_)
+                | Self::FirstRequestWindow(_)
+                | Self::SlidingWindow(_),
+                ..,
+            ) => unreachable!("a limit never changes its kind: an update that tries is refused"),
         }
     }
 }

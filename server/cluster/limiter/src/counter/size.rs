@@ -23,6 +23,8 @@ pub(crate) fn counter_bytes(kind: &LimitKind) -> u64 {
             let sub_buckets = u64::from(window.resolution) * 3 / 2 + 2;
             COUNTER_OVERHEAD_BYTES + SUB_BUCKET_BYTES * sub_buckets.next_power_of_two()
         }
-        _ => COUNTER_OVERHEAD_BYTES,
+        LimitKind::LeakyBucket(_) | LimitKind::FixedWindow(_) | LimitKind::Concurrency(_) => {
+            COUNTER_OVERHEAD_BYTES
+        }
     }
 }

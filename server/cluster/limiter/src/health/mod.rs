@@ -7,6 +7,10 @@
 //! * `conditions/`: for each key, its circuit breaker (`circuit/`) and the ramp after an outage (`pace.rs`).
 //! * `restrictions/`: pauses and reduced rates of groups of calls, such as one endpoint.
 //!
+//! `limits` uses two types of this folder: a [`Pace`] ramps up a limit that the vendor had blocked, and a
+//! [`Gate`] is the answer to any such check. Which calls are slowed down after refusals is no rule of this
+//! crate: the leader's controller decides that, and writes restrictions to the log.
+//!
 //! The verbs are by caller: `calls.rs` for permits, `feedback/` for the outcomes of calls, `administer.rs`
 //! for operators, `lifecycle.rs` for the catalog, and `status.rs` and `waiting.rs` for queries.
 

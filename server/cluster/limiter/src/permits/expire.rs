@@ -19,7 +19,7 @@ const FORGOTTEN_PER_ENTRY: usize = 512;
 
 /// A permit with slots that was neither renewed nor released in time, although its worker is not known to be
 /// silent.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredLease {
     /// The permit.
     pub permit: PermitId,

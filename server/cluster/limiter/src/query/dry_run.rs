@@ -44,7 +44,8 @@ impl<'a> DryRun<'a> {
         self.copy.at(stamp).request(acquire)
     }
 
-    /// Tries out a new request, as [`Limiter::apply`] would apply it at `stamp`.
+    /// Tries out a new request, as [`Limiter::apply`] would apply it at `stamp`. Only the resource decides:
+    /// the bounds on all leases and on a token's share of them are not checked.
     pub fn acquire(&mut self, stamp: Stamp, acquire: &Acquire, alternative: u32) -> CommandResult {
         self.copy.now = self.copy.now.max(stamp);
         self.copy.acquire(acquire, alternative..=alternative)

@@ -263,9 +263,10 @@ impl<'a> Simulation<'a> {
 
     /// Acquires and releases one permit for all `calls` on the copy of the limiter.
     fn debit_rate_limits(&mut self, group: &CallGroup, calls: u64) -> Result<(), Impossible> {
-        let mut answers =
-            self.scaled_limiter.apply(self.now, &[Command::from(group.as_one_request(calls))]).results;
-        match answers.pop() {
+        let mut events = self.scaled_limiter.apply(self.now, &[Command::from(group.as_one_request(calls))]);
+        let result = events.results.pop();
+        self.scaled_limiter.recycle(events);
+        match result {
             Some(Err(rejection)) => {
                 // The request was rejected because a limit per key, consumer or subject already has its
                 // maximum number of counters.
