@@ -21,17 +21,13 @@ impl Gate {
     /// `self` on a tie.
     pub(crate) fn and(self, other: Gate) -> Gate {
         match (&self, &other) {
-            (_, Gate::Open) => self,
-            (Gate::Open, _) => other,
-            (Gate::Shut { opens_in: None, .. }, _) => self,
-            (_, Gate::Shut { opens_in: None, .. }) => other,
-            (Gate::Shut { opens_in: Some(own_wait), .. }, Gate::Shut { opens_in: Some(other_wait), .. }) => {
-                if own_wait >= other_wait {
-                    self
-                } else {
-                    other
-                }
+            (_, Gate::Open) | (Gate::Shut { opens_in: None, .. }, _) => self,
+            (Gate::Shut { opens_in: Some(own_wait), .. }, Gate::Shut { opens_in: Some(other_wait), .. })
+                if own_wait >= other_wait =>
+            {
+                self
             }
+            _ => other,
         }
     }
 }
