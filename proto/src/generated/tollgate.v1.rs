@@ -5253,12 +5253,19 @@ pub mod planning_service_server {
 /// Selects a part of the history.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetHistoryRequest {
-    /// The period to return. Default HISTORY_PERIOD_HOUR.
+    /// How far the span reaches back from its end. Default HISTORY_PERIOD_HOUR. Not with `start_time`.
     #[prost(enumeration = "HistoryPeriod", tag = "1")]
     pub period: i32,
     /// Only this resource. The name of an instance selects its template. Empty: all.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// The start of the span. The response has the shortest steps that reach back this far, and all of them that overlap
+    /// the span. Its `begins_at` and `ends_at` say what these cover.
+    #[prost(message, optional, tag = "3")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The end of the span, after `start_time`. Default: now.
+    #[prost(message, optional, tag = "4")]
+    pub end_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The history. Each series has one number for each step, oldest first. A series that is all zeros is empty.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5266,7 +5273,7 @@ pub struct GetHistoryResponse {
     /// When the first step began, by the cluster's wall clock.
     #[prost(message, optional, tag = "1")]
     pub begins_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The length of a step. The last step is still in progress.
+    /// The length of a step.
     #[prost(message, optional, tag = "2")]
     pub step: ::core::option::Option<::prost_types::Duration>,
     /// The number of steps.
@@ -5279,9 +5286,13 @@ pub struct GetHistoryResponse {
     #[prost(message, optional, tag = "5")]
     pub others: ::core::option::Option<ResourceHistory>,
     /// True if the request names a resource that had no series of its own for all or a part of the period. Any calls of
-    /// that time are in the sum of the other resources, and not in this response.
+    /// that time are in the sum of the other resources, and not in this response. For a span, the period is the last hour,
+    /// day or week that has its steps.
     #[prost(bool, tag = "6")]
     pub is_counted_under_others: bool,
+    /// When the last step ended, or the present time if that step is still in progress.
+    #[prost(message, optional, tag = "7")]
+    pub ends_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The history of one resource.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5506,7 +5517,7 @@ pub mod history_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the calls, failures and queue lengths of one period, as time series.
+        /// Returns the calls, failures and queue lengths of a span of the last week, as time series.
         ///
         /// The 128 busiest resources of the week have their own series, and so do 16 that are busy today or right now. Each
         /// resource names 8 and 4 of its consumers in the same way. The rest are summed, including the calls that a name made
@@ -5514,6 +5525,8 @@ pub mod history_service_client {
         ///
         /// The instances of a template are summed under the template's name. Only a token that covers all names of the
         /// template (`hubspot/**`) gets that series.
+        ///
+        /// Errors: INVALID_ARGUMENT INVALID_FIELD, also if the history has no part of the span.
         pub async fn get_history(
             &mut self,
             request: impl tonic::IntoRequest<super::GetHistoryRequest>,
@@ -5585,7 +5598,7 @@ pub mod history_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with HistoryServiceServer.
     #[async_trait]
     pub trait HistoryService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the calls, failures and queue lengths of one period, as time series.
+        /// Returns the calls, failures and queue lengths of a span of the last week, as time series.
         ///
         /// The 128 busiest resources of the week have their own series, and so do 16 that are busy today or right now. Each
         /// resource names 8 and 4 of its consumers in the same way. The rest are summed, including the calls that a name made
@@ -5593,6 +5606,8 @@ pub mod history_service_server {
         ///
         /// The instances of a template are summed under the template's name. Only a token that covers all names of the
         /// template (`hubspot/**`) gets that series.
+        ///
+        /// Errors: INVALID_ARGUMENT INVALID_FIELD, also if the history has no part of the span.
         async fn get_history(
             &self,
             request: tonic::Request<super::GetHistoryRequest>,

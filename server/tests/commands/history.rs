@@ -1,5 +1,7 @@
 //! `tollgate history`: what the dashboard shows, as tables and as JSON.
 
+use jiff::{SignedDuration, Timestamp};
+
 use crate::harness::{Cluster, exit, get_json};
 
 const SLOTS: &str = r#"
@@ -29,8 +31,10 @@ fn history_shows_calls_by_resource_and_consumer() {
     assert!(consumer_row("sync").starts_with('2') && consumer_row("import").starts_with('1'), "{details:?}");
 
     // The JSON output equals the response of the HTTP API.
-    let json = cluster.run_cli_json(&["history", "test/history", "--period", "day"]);
-    assert_eq!(json, get_json(&cluster.client_address(1), "/v1/history?period=day&name=test%2Fhistory"));
+    let mut json = cluster.run_cli_json(&["history", "test/history", "--period", "day"]);
+    let over_http = get_json(&cluster.client_address(1), "/v1/history?period=day&name=test%2Fhistory");
+    json["ends_at"] = over_http["ends_at"].clone();
+    assert_eq!(json, over_http);
 
     // Each kind of error has its own exit code.
     cluster
@@ -40,6 +44,48 @@ fn history_shows_calls_by_resource_and_consumer() {
     cluster
         .run_cli(&["history", "--nodes", "127.0.0.1:1", "--timeout", "1s"])
         .assert_fails_with(exit::UNAVAILABLE, "no node can answer");
+}
+
+#[test]
+fn a_span_gets_the_finest_steps_that_reach_its_start() {
+    let cluster = Cluster::start();
+    cluster.define_resources(SLOTS);
+    let now = Timestamp::now();
+    let minutes_ago = |minutes: i64| format!("{:.0}", now - SignedDuration::from_mins(minutes));
+    cluster.run_cli(&["acquire", "test/history", "--consumer", "nightly"]).assert_succeeds_with("granted");
+
+    for (minutes, step) in [(10, 30.0), (120, 900.0), (3_000, 7_200.0)] {
+        let from = minutes_ago(minutes);
+        let json = cluster.run_cli_json(&["history", "test/history", "--from", &from]);
+        assert_eq!(json["step_seconds"], step);
+        assert_eq!(json["resources"][0]["consumers"][0]["consumer"], "nightly");
+        let earliest = minutes_ago(minutes + step as i64 / 60 + 1);
+        assert!((&*earliest..=&*from).contains(&json["begins_at"].as_str().unwrap()), "{from}: {json}");
+    }
+
+    // The text states a span that is shorter than the one that was asked for.
+    let whole = cluster.run_cli(&["history", "--from", "2001-01-01"]).assert_succeeds_with("in steps of 2h");
+    assert!(!whole.stdout.contains("covers 2001"), "{whole:?}");
+
+    // A span before the call has no calls, also over HTTP.
+    let (from, to) = (minutes_ago(20), minutes_ago(10));
+    cluster
+        .run_cli(&["history", "test/history", "--from", &from, "--to", &to])
+        .assert_succeeds_with("no calls");
+    let json = get_json(&cluster.client_address(1), &format!("/v1/history?start_time={from}&end_time={to}"));
+    assert_eq!(json["resources"], serde_json::json!([]));
+    assert!((&*to..=&*minutes_ago(9)).contains(&json["ends_at"].as_str().unwrap()), "{to}: {json}");
+
+    let mistakes: [(&[&str], &str); 5] = [
+        (&["--from", &to, "--to", &from], "--to: must be after"),
+        (&["--to", "2001-01-01"], "--to: is too long ago"),
+        (&["--from", "2999-01-01"], "--from: is in the future"),
+        (&["--from", "last night"], "expected a time such as 02:00"),
+        (&["--from", "02:00", "--period", "day"], "cannot be used with"),
+    ];
+    for (options, message) in mistakes {
+        cluster.run_cli(&[&["history"], options].concat()).assert_fails_with(exit::INVALID_INPUT, message);
+    }
 }
 
 #[test]

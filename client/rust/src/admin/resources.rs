@@ -231,7 +231,7 @@ impl<'a> Resources<'a> {
         Ok(call!(self.client, ReadOnly, OverviewServiceClient.list_alerts(v1::ListAlertsRequest {}))?.alerts)
     }
 
-    /// Returns the calls and failures of the last hour, day or week, by resource and consumer.
+    /// Returns the calls and failures of a span of the last week, by resource and consumer.
     ///
     /// # Errors
     /// [`Error::Invalid`] naming each wrong field.

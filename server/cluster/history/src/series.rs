@@ -44,10 +44,15 @@ impl Period {
         }
     }
 
+    /// The time that all points stand for.
+    pub const fn length(self) -> Nanos {
+        Nanos(self.step().0 * self.points())
+    }
+
     /// The shortest period that covers `time`, or the week if no period does.
     pub(crate) fn covering(time: Nanos) -> Period {
         for period in Period::ALL {
-            if period.step().0 * period.points() >= time.0 {
+            if period.length() >= time {
                 return period;
             }
         }

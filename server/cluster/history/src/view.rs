@@ -1,6 +1,8 @@
 //! Answers queries of the call history: turns its ring buffers into lists of counts for the last hour, day or
 //! week. Each count covers one time bucket, called a *step*.
 
+use std::ops::Range;
+
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{ClusterTime, Label, Nanos, ResourceName, ResourcePattern, Stamp, WallTime};
 
@@ -13,7 +15,7 @@ pub struct HistoryView {
     /// When the first step began.
     #[n(0)]
     pub begins_at: WallTime,
-    /// How long a step is. The last one is not over yet.
+    /// How long a step is.
     #[n(1)]
     pub step: Nanos,
     /// How many steps there are.
@@ -28,6 +30,9 @@ pub struct HistoryView {
     /// Whether the view is of one resource, whose calls of this period may be in the sum of the others.
     #[cbor(n(5), default)]
     pub is_counted_under_others: bool,
+    /// The present time, if the last step is still in progress.
+    #[n(6)]
+    pub in_progress_at: Option<WallTime>,
 }
 
 /// The counts of a resource.
@@ -110,6 +115,7 @@ impl History {
             others: others.filter(|view| !view.is_empty()),
             is_counted_under_others: resource
                 .is_some_and(|name| is_visible(name) && self.may_be_in_others(name, period, now.cluster)),
+            in_progress_at: Some(now.wall),
         }
     }
 
@@ -124,6 +130,36 @@ impl History {
         let Some(named_since) = self.resources.named_since(name) else { return false };
         let later_steps = period.step_at(now).saturating_sub(period.step_at(named_since));
         activity > others.activity_in_last(period, later_steps.min(period.points()), now)
+    }
+}
+
+impl HistoryView {
+    /// The end of the time that the view covers.
+    pub fn ends_at(&self) -> WallTime {
+        self.in_progress_at.unwrap_or(self.start_of(self.steps))
+    }
+
+    /// Keeps only the steps that overlap `span`, and the resources and consumers that have counts in them.
+    pub fn narrowed_to(mut self, span: Range<WallTime>) -> HistoryView {
+        let nanos_until = |time: WallTime| time.0.saturating_sub(self.begins_at.0).max(0).cast_unsigned();
+        let end = nanos_until(span.end).div_ceil(self.step.0).min(self.steps);
+        let first = (nanos_until(span.start) / self.step.0).min(end);
+
+        for resource in self.resources.iter_mut().chain(&mut self.others) {
+            resource.keep_steps(first as usize..end as usize);
+        }
+        self.resources.retain(|view| !view.is_empty());
+        self.others.take_if(|view| view.is_empty());
+        HistoryView {
+            begins_at: self.start_of(first),
+            steps: end - first,
+            in_progress_at: self.in_progress_at.filter(|_| end == self.steps),
+            ..self
+        }
+    }
+
+    fn start_of(&self, step: u64) -> WallTime {
+        WallTime(self.begins_at.0.saturating_add_unsigned(step * self.step.0))
     }
 }
 
@@ -152,6 +188,28 @@ impl ResourceHistory {
 }
 
 impl ResourceView {
+    fn keep_steps(&mut self, steps: Range<usize>) {
+        let ResourceView {
+            resource: _,
+            calls,
+            throttled,
+            client_errors,
+            server_errors,
+            timeouts,
+            waiting,
+            consumers,
+            other_consumers,
+        } = self;
+        let of_resource =
+            [calls, throttled, client_errors, server_errors, timeouts, waiting, other_consumers];
+        let of_consumers = consumers.iter_mut().map(|view| &mut view.cost);
+        for counts in of_resource.into_iter().chain(of_consumers) {
+            let kept = counts.get(steps.clone()).unwrap_or_default();
+            *counts = if kept.iter().all(|count| *count == 0) { Vec::new() } else { kept.to_vec() };
+        }
+        consumers.retain(|view| !view.cost.is_empty());
+    }
+
     fn is_empty(&self) -> bool {
         let ResourceView { calls, throttled, client_errors, server_errors, timeouts, waiting, .. } = self;
         [calls, throttled, client_errors, server_errors, timeouts, waiting]

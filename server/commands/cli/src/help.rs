@@ -47,7 +47,7 @@ const TASKS: [(&str, &[(&str, &str)]); 7] = [
         &[
             ("top", "Show usage, queues and failures live"),
             ("alerts", "List the open alerts, or send them to Slack or another webhook"),
-            ("history", "Show the calls of the last hour, day or week"),
+            ("history", "Show the calls of any span of the last week"),
             ("audit", "Show who changed what"),
         ],
     ),

@@ -152,7 +152,7 @@ enum Command {
     Results(ClientCommand<results::Command>),
     /// Shows a live view of usage, waiting requests and failures by resource.
     Top(ClientArgs<top::Args>),
-    /// Shows the calls and failures of the last hour, day or week, by resource and consumer.
+    /// Shows the calls and failures of any span of the last week, by resource and consumer.
     History(ClientArgs<history::Args>),
     /// Shows who changed resources, tokens and members, and when.
     Audit(ClientArgs<audit::Args>),

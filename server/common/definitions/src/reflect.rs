@@ -20,6 +20,7 @@ pub const STATUS_FIELDS: [&str; 7] =
     ["pause", "key_statuses", "conditions", "tightened", "refused_calls", "template", "instances"];
 
 pub(crate) const DURATION: &str = "google.protobuf.Duration";
+pub(crate) const TIMESTAMP: &str = "google.protobuf.Timestamp";
 
 /// Why the lookups and conversions below cannot fail.
 const GENERATED: &str = "types and descriptors are generated from the same files";
@@ -62,6 +63,11 @@ impl Reflect for prost_types::Duration {
 /// Whether the field holds a duration.
 pub fn is_duration(field: &FieldDescriptor) -> bool {
     matches!(field.kind(), Kind::Message(descriptor) if descriptor.full_name() == DURATION)
+}
+
+/// Whether the field holds a point in time.
+pub fn is_timestamp(field: &FieldDescriptor) -> bool {
+    matches!(field.kind(), Kind::Message(descriptor) if descriptor.full_name() == TIMESTAMP)
 }
 
 /// Whether the field is a map of HTTP headers.

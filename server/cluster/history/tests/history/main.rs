@@ -204,6 +204,33 @@ fn the_history_omits_resources_that_the_reader_may_not_access() {
 }
 
 #[test]
+fn a_narrowed_view_has_the_steps_that_overlap_its_span() {
+    let mut history = History::default();
+    for (resource, consumer, second) in [
+        ("crm", "early", 7_229),
+        ("crm", "nightly", 7_230),
+        ("crm", "nightly", 7_289),
+        ("mail", "late", 7_290),
+    ] {
+        record_calls(&mut history, at_second(second), &[granted_call(resource, consumer, at_second(second))]);
+    }
+    let wall = |second: i64| WallTime(second * 1_000_000_000);
+    let hour = history.view(None, &[], Period::Hour, Stamp { cluster: at_second(7_400), wall: wall(7_400) });
+
+    for span in [wall(7_230)..wall(7_290), wall(7_259)..wall(7_261)] {
+        let view = hour.clone().narrowed_to(span);
+        assert_eq!((view.begins_at, view.ends_at(), view.steps), (wall(7_230), wall(7_290), 2));
+        let [crm] = &view.resources[..] else { panic!("{view:?}") };
+        assert_eq!(crm.calls, [1, 1]);
+        assert_eq!(Vec::from_iter(crm.consumers.iter().map(|used| used.consumer.as_str())), ["nightly"]);
+    }
+
+    // A span is cut to the time that the view has.
+    assert_eq!(hour.ends_at(), wall(7_400));
+    assert_eq!(hour.clone().narrowed_to(WallTime(i64::MIN)..WallTime(i64::MAX)), hour);
+}
+
+#[test]
 fn the_history_survives_encoding_and_decoding() {
     let mut history = History::default();
     let now = at_second(1_000_000);

@@ -2,13 +2,19 @@
 
 use std::time::Duration;
 
+use tollgate_history::{HistoryView, Period};
+use tollgate_limiter::{ResourceName, WallTime};
 use tollgate_proto::v1::{self, history_service_server::HistoryService};
-use tollgate_replica::call::{Call, Reply};
+use tollgate_replica::call::{Call, Query, Reply};
+use tollgate_runtime::clock::Deadline;
 use tonic::{Request, Response, Status};
 
 use super::rpc::{finish_rpc, timeout};
 use crate::{
-    convert::{audit, history},
+    convert::{
+        audit,
+        history::{self, Selection, Time},
+    },
     node::Node,
     status::ApiError,
 };
@@ -50,9 +56,44 @@ impl History {
         request: &v1::GetHistoryRequest,
         timeout: Duration,
     ) -> Result<v1::GetHistoryResponse, ApiError> {
-        let query = history::query(request)?;
+        let Selection { resource, time } = history::selection(request)?;
+        let view = match time {
+            Time::Last(period) => self.view(resource, period, timeout).await?,
+            Time::Span(span) => {
+                history::narrow(self.finest_view(resource, span.start, timeout).await?, span, request)?
+            }
+        };
+        Ok(history::response(view))
+    }
+
+    /// The view with the shortest steps that reaches back to `start`, or else the week.
+    async fn finest_view(
+        &self,
+        resource: Option<ResourceName>,
+        start: WallTime,
+        timeout: Duration,
+    ) -> Result<HistoryView, ApiError> {
+        let deadline = Deadline::after(timeout);
+        for period in [Period::Hour, Period::Day] {
+            let view = self.view(resource.clone(), period, deadline.left()).await?;
+            if view.begins_at <= start {
+                return Ok(view);
+            }
+        }
+        self.view(resource, Period::Week, deadline.left()).await
+    }
+
+    async fn view(
+        &self,
+        resource: Option<ResourceName>,
+        period: Period,
+        timeout: Duration,
+    ) -> Result<HistoryView, ApiError> {
+        // An empty `within` means all resources. The leader narrows it to those that the caller's token may
+        // read.
+        let query = Query::History { period, resource, within: Vec::new() };
         match self.node.router.call(Call::Query(query), timeout).await? {
-            Reply::History(view) => Ok(history::response(*view)),
+            Reply::History(view) => Ok(*view),
             other => Err(ApiError::mismatch(&other)),
         }
     }

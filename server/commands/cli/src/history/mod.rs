@@ -1,17 +1,19 @@
 //! `tollgate history`: the panels of the dashboard as tables.
 
 mod days;
+mod span;
 mod text;
 
 use std::process::ExitCode;
 
-use jiff::tz::TimeZone;
+use jiff::{Timestamp, tz::TimeZone};
 use tollgate_client::{
-    Client,
+    Client, Error,
     v1::{GetHistoryRequest, GetHistoryResponse, HistoryPeriod, Resource},
 };
 use tollgate_presentation::json;
 
+use self::{span::TypedTime, text::Rows};
 use super::{Failure, Output};
 
 #[derive(Debug, clap::Args)]
@@ -20,9 +22,19 @@ pub struct Args {
     #[arg(default_value = "", hide_default_value = true)]
     name: String,
 
-    /// The period to show. A resource's week has a row for each local day.
-    #[arg(long, value_enum, default_value_t)]
+    /// How far to go back, from now or from --to. A resource's last week has a row for each local day.
+    #[arg(long, value_enum, default_value_t, conflicts_with = "from")]
     period: Period,
+
+    /// Begin at this time, such as 02:00, "2027-01-05 02:00" or 2027-01-05T02:00+01:00. It is local unless it
+    /// has an offset. Without a date, it is the last time that the clock showed it.
+    #[arg(long, value_name = "TIME")]
+    from: Option<TypedTime>,
+
+    /// End at this time [default: now]. Without a date, it is the first such time after --from, or else the
+    /// last.
+    #[arg(long, value_name = "TIME")]
+    to: Option<TypedTime>,
 }
 
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
@@ -34,13 +46,21 @@ enum Period {
 }
 
 pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode, Failure> {
+    let zone = TimeZone::system();
+    let (start, end) = span::resolve(args.from.as_ref(), args.to.as_ref(), Timestamp::now(), &zone);
     let period = match args.period {
+        _ if start.is_some() => HistoryPeriod::Unspecified,
         Period::Hour => HistoryPeriod::Hour,
         Period::Day => HistoryPeriod::Day,
         Period::Week => HistoryPeriod::Week,
     };
-    let request = GetHistoryRequest { period: period.into(), name: args.name };
-    let history = client.resources().history(request.clone()).await?;
+    let request = GetHistoryRequest {
+        period: period.into(),
+        name: args.name,
+        start_time: start.map(to_wire),
+        end_time: end.map(to_wire),
+    };
+    let history = client.resources().history(request.clone()).await.map_err(with_option_names)?;
     if !request.name.is_empty() && history.resources.iter().all(|resource| resource.name != request.name) {
         // If the resource does not exist, this call fails and suggests a similar name.
         let resource = client.resources().get(&request.name).await?;
@@ -48,9 +68,27 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
             eprintln!("note: {note}");
         }
     }
-    let zone_of_days = (period == HistoryPeriod::Week).then(TimeZone::system);
-    output.print(|| text::text(&request.name, &history, zone_of_days), || json::history(&history))?;
+    let rows = if period == HistoryPeriod::Week && end.is_none() { Rows::Days } else { Rows::Equal };
+    output.print(|| text::text(&request.name, &history, rows, &zone), || json::history(&history))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn to_wire(time: Timestamp) -> prost_types::Timestamp {
+    prost_types::Timestamp { seconds: time.as_second(), nanos: 0 }
+}
+
+/// Names the command's options in place of the request's fields.
+fn with_option_names(mut error: Error) -> Error {
+    if let Error::Invalid { violations, .. } = &mut error {
+        for violation in violations {
+            match violation.field.as_str() {
+                "start_time" => violation.field = "--from".to_owned(),
+                "end_time" => violation.field = "--to".to_owned(),
+                _ => {}
+            }
+        }
+    }
+    error
 }
 
 /// Explains why an instance's history shows the totals of its template, or why the history may be empty.

@@ -3,13 +3,9 @@
 //! The period is divided into steps of equal length, and each series, such as `calls`, has one value for each
 //! step.
 
-use std::{
-    cmp::Reverse,
-    ops::Range,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{cmp::Reverse, ops::Range};
 
-use jiff::tz::TimeZone;
+use jiff::{Timestamp, tz::TimeZone};
 use tollgate_client::v1::{GetHistoryResponse, ResourceHistory};
 
 use super::super::{
@@ -34,16 +30,35 @@ const EARLIER_UNDER_OTHERS: &str =
 
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
+/// How a resource's timeline is divided into rows.
+#[derive(Clone, Copy)]
+pub enum Rows {
+    /// Each row has the same number of steps.
+    Equal,
+    /// Each row is a local day.
+    Days,
+}
+
 /// Formats an overview of all resources or, if `name` selects one resource, its timeline and its consumers.
-/// With `zone_of_days`, the timeline has a row for each day of that time zone.
-pub fn text(name: &str, history: &GetHistoryResponse, zone_of_days: Option<TimeZone>) -> String {
+/// The last line states the span that the figures cover.
+pub fn text(name: &str, history: &GetHistoryResponse, rows: Rows, zone: &TimeZone) -> String {
+    let [begins_at, ends_at] = [history.begins_at, history.ends_at]
+        .map(|time| time.map_or("-".to_owned(), |time| local_time(time.seconds, zone)));
+    let step = duration::wire(history.step);
+    format!(
+        "{}\n\nThis covers {begins_at} to {ends_at}, in steps of {step}.",
+        tables(name, history, rows, zone)
+    )
+}
+
+fn tables(name: &str, history: &GetHistoryResponse, rows: Rows, zone: &TimeZone) -> String {
     match history.resources.as_slice() {
         [] if history.is_counted_under_others => ONLY_UNDER_OTHERS.to_owned(),
         [] if history.others.is_none() => "no calls in this period".to_owned(),
         [resource] if !name.is_empty() => {
-            let timeline = match zone_of_days {
-                Some(zone) => by_day(resource, history, &zone),
-                None => over_time(resource, history),
+            let timeline = match rows {
+                Rows::Days => by_day(resource, history, zone),
+                Rows::Equal => over_time(resource, history, zone),
             };
             let tables = format!("{timeline}\n\n{}", consumers(resource, history.steps as usize));
             if history.is_counted_under_others {
@@ -80,22 +95,27 @@ fn overview<'a>(resources: impl Iterator<Item = &'a ResourceHistory>, steps: usi
     table(["RESOURCE", calls, "OVER TIME", throttled, client, server, timeouts, waiting], &rows)
 }
 
-fn over_time(resource: &ResourceHistory, history: &GetHistoryResponse) -> String {
+fn over_time(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &TimeZone) -> String {
     let steps = history.steps as usize;
-    let step = history.step.map(duration::from_wire).unwrap_or_default();
-    let begins_at = history.begins_at.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();
+    let step = history.step.unwrap_or_default().seconds;
+    let begins_at = history.begins_at.unwrap_or_default().seconds;
     let steps_per_row = steps.div_ceil(ROWS).max(1);
 
     let mut rows = Vec::new();
     for first_step in (0..steps).step_by(steps_per_row) {
-        let from = UNIX_EPOCH + Duration::from_secs(begins_at) + step * first_step as u32;
-        let from = humantime::format_rfc3339_seconds(from).to_string();
+        let from = local_time(begins_at + step * first_step as i64, zone);
         let [calls, throttled, client, server, timeouts, waiting] =
             figures(resource, first_step..(first_step + steps_per_row).min(steps));
         rows.push([from, calls, throttled, client, server, timeouts, waiting]);
     }
     let [calls, throttled, client, server, timeouts, waiting] = HEADINGS;
     table(["FROM", calls, throttled, client, server, timeouts, waiting], &rows)
+}
+
+/// RFC 3339 with the zone's offset, which `--from` and `--to` accept.
+fn local_time(unix_seconds: i64, zone: &TimeZone) -> String {
+    let time = Timestamp::from_second(unix_seconds).unwrap_or_default();
+    time.display_with_offset(zone.to_offset(time)).to_string()
 }
 
 fn by_day(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &TimeZone) -> String {
@@ -118,10 +138,9 @@ fn by_day(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &TimeZ
     }
     let [calls, throttled, client, server, timeouts, waiting] = HEADINGS;
     format!(
-        "{}\nDays are in {}, and approximate: the history has steps of {}. The first day and today are incomplete.",
+        "{}\nDays are in {}, and approximate. The first day and today are incomplete.",
         table(["DAY", calls, throttled, client, server, timeouts, waiting, "USED BY"], &rows),
         zone.iana_name().unwrap_or("local time"),
-        duration::wire(history.step)
     )
 }
 
@@ -190,9 +209,9 @@ mod tests {
     fn a_resource_that_is_counted_under_others_says_so() {
         let mut history =
             GetHistoryResponse { steps: 1, is_counted_under_others: true, ..Default::default() };
-        assert_eq!(text("crm", &history, None), ONLY_UNDER_OTHERS);
+        assert_eq!(tables("crm", &history, Rows::Equal, &TimeZone::UTC), ONLY_UNDER_OTHERS);
         history.resources.push(ResourceHistory { name: "crm".into(), calls: vec![1], ..Default::default() });
-        assert!(text("crm", &history, None).ends_with(EARLIER_UNDER_OTHERS));
+        assert!(tables("crm", &history, Rows::Equal, &TimeZone::UTC).ends_with(EARLIER_UNDER_OTHERS));
     }
 
     #[test]

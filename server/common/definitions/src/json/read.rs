@@ -11,7 +11,7 @@ use super::values::Shown;
 use crate::{
     message::{Fields, Invalid},
     nearest,
-    reflect::{DURATION, is_duration, is_headers, oneof},
+    reflect::{DURATION, TIMESTAMP, is_duration, is_headers, oneof},
 };
 
 /// How to read a string in a field of bytes.
@@ -76,6 +76,9 @@ impl Reader {
     ) -> Option<DynamicMessage> {
         if descriptor.full_name() == DURATION {
             return self.duration(descriptor, json, place);
+        }
+        if descriptor.full_name() == TIMESTAMP {
+            return self.timestamp(descriptor, json, place);
         }
         let Json::Object(entries) = json else {
             return self.reject(place, format_args!("must be an object, not {}", Shown(json)));

@@ -1,4 +1,4 @@
-//! Reads single values from JSON: numbers, enum words, durations and bytes.
+//! Reads single values from JSON: numbers, enum words, durations, times and bytes.
 //!
 //! For an invalid value, each method calls `reject`, which records a fault at the field `place` and returns
 //! `None`.
@@ -148,6 +148,28 @@ impl Reader {
         let mut message = DynamicMessage::new(descriptor.clone());
         message.set_field_by_name("seconds", Value::I64(parsed.as_secs() as i64));
         message.set_field_by_name("nanos", Value::I32(parsed.subsec_nanos() as i32));
+        Some(message)
+    }
+
+    pub(super) fn timestamp(
+        &mut self,
+        descriptor: &MessageDescriptor,
+        json: &Json,
+        place: FieldPath<'_>,
+    ) -> Option<DynamicMessage> {
+        let Some(parsed) = json.as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok()) else {
+            let shown = Shown(json);
+            let problem = format_args!(
+                "must be a time with an offset, such as \"2027-01-05T02:00:00Z\" (a URL has %2B for +), not {shown}"
+            );
+            return self.reject(place, problem);
+        };
+
+        // Protobuf's nanoseconds count forwards, also before 1970.
+        let nanos = parsed.as_nanosecond();
+        let mut message = DynamicMessage::new(descriptor.clone());
+        message.set_field_by_name("seconds", Value::I64(nanos.div_euclid(1_000_000_000) as i64));
+        message.set_field_by_name("nanos", Value::I32(nanos.rem_euclid(1_000_000_000) as i32));
         Some(message)
     }
 }

@@ -8,11 +8,12 @@ use tollgate_proto::v1::{GetHistoryResponse, ResourceHistory};
 
 use crate::text::non_empty;
 
-/// The history of a period, as series with one value per step of time. `others` sums the resources that are
+/// The history of a span, as series with one value per step of time. `others` sums the resources that are
 /// not listed.
 pub fn history(history: &GetHistoryResponse) -> Value {
     json!({
-        "begins_at": begins_at(history),
+        "begins_at": rfc_3339(history.begins_at),
+        "ends_at": rfc_3339(history.ends_at),
         "step_seconds": wire_seconds(history.step),
         "steps": history.steps,
         "resources": history.resources.iter().map(resource).collect::<Vec<_>>(),
@@ -22,8 +23,8 @@ pub fn history(history: &GetHistoryResponse) -> Value {
 }
 
 /// RFC 3339 in UTC, in whole seconds.
-fn begins_at(history: &GetHistoryResponse) -> Option<String> {
-    let seconds = u64::try_from(history.begins_at?.seconds).ok()?;
+fn rfc_3339(time: Option<prost_types::Timestamp>) -> Option<String> {
+    let seconds = u64::try_from(time?.seconds).ok()?;
     Some(humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string())
 }
 

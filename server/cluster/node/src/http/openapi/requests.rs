@@ -4,7 +4,7 @@ use prost_reflect::{
     DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor,
 };
 use serde_json::{Map, Value, json};
-use tollgate_definitions::reflect::{is_duration, is_headers, short_enum_name};
+use tollgate_definitions::reflect::{is_duration, is_headers, is_timestamp, short_enum_name};
 
 use super::{
     bounds::{self, Bounds},
@@ -143,6 +143,7 @@ fn value_schema(field: &FieldDescriptor, bounds: Option<Bounds>, schemas: &mut S
         _ if is_duration(field) => {
             json!({ "type": "number", "minimum": minimum, "maximum": maximum(TIME_MAX) })
         }
+        _ if is_timestamp(field) => return json!({ "type": "string", "format": "date-time" }),
         Kind::Message(descriptor) => register_message(&descriptor, schemas),
         Kind::Enum(descriptor) => json!({ "type": "string", "enum": enum_value_names(&descriptor) }),
         Kind::Bool => json!({ "type": "boolean" }),

@@ -5,7 +5,7 @@ use tollgate_presentation::json as render;
 use super::{PlainResult, request::PlainRequest};
 use crate::http::offload;
 
-/// Serves `GET /v1/history`: the call history of the last hour, day or week.
+/// Serves `GET /v1/history`: the call history of a span of the last week.
 pub async fn history(request: PlainRequest) -> PlainResult {
     let history = request.call("HistoryService/GetHistory").await?;
     Ok(offload::json(move || render::history(&history)).await)
