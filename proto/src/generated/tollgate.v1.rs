@@ -3359,9 +3359,13 @@ pub struct HeldSlot {
     /// `quarantine`.
     #[prost(message, optional, tag = "10")]
     pub lease_left: ::core::option::Option<::prost_types::Duration>,
-    /// Set if the call was released as unanswered: the time until the slot is free.
+    /// Set if the call was given up: the time until the slot is free. Such a call was released as unanswered, its lease has
+    /// expired, or its worker's heartbeats have stopped. ResetResource frees the slot now.
     #[prost(message, optional, tag = "11")]
     pub free_in: ::core::option::Option<::prost_types::Duration>,
+    /// True if the lease has ended without a release. The permit can no longer be released.
+    #[prost(bool, tag = "12")]
+    pub lease_expired: bool,
 }
 /// What to do if a request names an operation that its resource does not know. Requests without an operation are always
 /// accepted.

@@ -43,8 +43,10 @@ impl Simulation {
         let usages = names.filter_map(|name| limiter.view().usage(&name, None, max_scope_values, max_held));
         let held = usages.flat_map(|usage| {
             let resource = usage.stored.resource.name.clone();
-            // A slot with `free_in` is still taken for an unanswered call, but that call's permit has ended.
-            usage.held.into_iter().filter(|slot| slot.free_in.is_none()).map(move |slot| HeldSlot {
+            // An unanswered call keeps its slot although its permit was released.
+            let unreleased =
+                usage.held.into_iter().filter(|slot| slot.free_in.is_none() || slot.lease_expired);
+            unreleased.map(move |slot| HeldSlot {
                 resource: resource.clone(),
                 limit: slot.limit,
                 scope_value: slot.scope_value,

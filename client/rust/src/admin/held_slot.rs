@@ -34,9 +34,12 @@ pub struct HeldSlot {
     /// The remaining time of the lease. Zero if the call is unanswered, or if the lease has expired and the
     /// slot is in its grace period, the extra time before it goes to another request.
     pub lease_left: Duration,
-    /// If the call was released as [unanswered](crate::Release::unanswered): the time until the slot is free.
-    /// The permit has ended, so it cannot be released again.
+    /// If the call was given up: the time until the slot is free. Such a call was released as
+    /// [unanswered](crate::Release::unanswered), its lease has expired, or its worker's heartbeats have
+    /// stopped.
     pub free_in: Option<Duration>,
+    /// Whether the lease has ended without a release. The permit can no longer be released.
+    pub lease_expired: bool,
 }
 
 impl From<v1::HeldSlot> for HeldSlot {
@@ -53,6 +56,7 @@ impl From<v1::HeldSlot> for HeldSlot {
             held_for: slot.held_for.map(from_wire).unwrap_or_default(),
             lease_left: slot.lease_left.map(from_wire).unwrap_or_default(),
             free_in: slot.free_in.map(from_wire),
+            lease_expired: slot.lease_expired,
         }
     }
 }

@@ -227,10 +227,13 @@ pub struct HeldSlot {
     /// limit's `grace` and `quarantine` times.
     #[n(9)]
     pub lease_left: Nanos,
-    /// The time until the slot is free, if the call ended without a response and the vendor may still be
-    /// processing it.
+    /// The time until the slot is free, if the call was given up: it ended without a response, its worker is
+    /// silent, or its lease has expired.
     #[n(10)]
     pub free_in: Option<Nanos>,
+    /// The lease has ended without a release.
+    #[cbor(n(11), default)]
+    pub lease_expired: bool,
 }
 
 impl HeldSlot {

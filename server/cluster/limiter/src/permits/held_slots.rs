@@ -81,6 +81,7 @@ impl Limiter {
         let is_silent = permit.silent_since.is_some();
         let lease_end =
             if is_silent { permit.ends_at } else { permit.ends_at.min(holder.reclaim_at - slot.kept_for) };
+        let has_ended = lease_end <= now;
         Some(HeldSlot {
             limit: limit.name.clone(),
             scope_value: value.clone(),
@@ -93,7 +94,8 @@ impl Limiter {
             operation: permit.operation.clone(),
             held_for: now.since(permit.granted_at),
             lease_left: lease_end.since(now),
-            free_in: (permit.is_unanswered || is_silent).then(|| holder.reclaim_at.since(now)),
+            free_in: (has_ended || is_silent).then(|| holder.reclaim_at.since(now)),
+            lease_expired: has_ended && !permit.is_unanswered,
         })
     }
 }

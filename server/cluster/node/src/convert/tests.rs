@@ -140,6 +140,7 @@ fn huge_usage() -> tollgate_limiter::ResourceUsage {
         held_for: Nanos(1),
         lease_left: Nanos(1),
         free_in: None,
+        lease_expired: false,
     };
     let limit = tollgate_limiter::LimitName::new(&"l".repeat(64)).unwrap();
     let budget_use = tollgate_limiter::BudgetUse {

@@ -273,5 +273,6 @@ fn held(slot: HeldSlot) -> v1::HeldSlot {
         held_for: Some(duration(slot.held_for)),
         lease_left: Some(duration(slot.lease_left)),
         free_in: slot.free_in.map(duration),
+        lease_expired: slot.lease_expired,
     }
 }

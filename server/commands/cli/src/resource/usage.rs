@@ -170,6 +170,7 @@ fn held_slots_table(held: &[HeldSlot]) -> String {
             slot.operation.clone(),
             duration::wire(slot.held_for),
             match slot.free_in {
+                Some(_) if slot.lease_expired => format!("expired, free in {}", duration::wire(slot.free_in)),
                 Some(_) => format!("unanswered, free in {}", duration::wire(slot.free_in)),
                 None => duration::wire(slot.lease_left),
             },

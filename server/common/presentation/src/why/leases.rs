@@ -74,7 +74,7 @@ pub fn reset_advice(usage: &GetResourceUsageResponse) -> Vec<String> {
 }
 
 /// Whether the slot's call is unanswered, its worker silent, or its lease over.
-fn is_given_up(slot: &HeldSlot) -> bool {
+pub(super) fn is_given_up(slot: &HeldSlot) -> bool {
     slot.free_in.is_some() || slot.lease_left.map(from_wire) == Some(Duration::ZERO)
 }
 
@@ -84,7 +84,8 @@ pub fn hold_advice(usage: &GetResourceUsageResponse) -> impl Iterator<Item = Str
     limits.filter(|limit| !limit.shadow).filter_map(|limit| {
         let Some(Kind::Concurrency(settings)) = &limit.kind else { return None };
         let figures = usage.limits.iter().find(|figures| figures.limit == limit.name)?;
-        let is_held = usage.held.iter().any(|slot| slot.limit == limit.name && slot.free_in.is_some());
+        let mut held = usage.held.iter().filter(|slot| slot.limit == limit.name);
+        let is_held = held.any(|slot| slot.free_in.is_some() && !slot.lease_expired);
         advise_limit(settings, figures, is_held)
     })
 }
@@ -128,7 +129,7 @@ fn advise_limit(settings: &Concurrency, figures: &LimitFigures, is_held: bool) -
             });
             Some(format!(
                 "An unanswered call can keep its slot of `{limit}` until its lease ends.{} If the vendor never works on a call for over {}, \
-                 such slots can come back sooner: {}.",
+                 the slots of later calls can come back sooner: {}.",
                 measured.unwrap_or_default(),
                 human(hold),
                 setting(limit, hold),

@@ -156,16 +156,25 @@ fn obstacle_if_full(
         return None;
     }
     if let Some(Kind::Concurrency(_)) = limit.kind {
-        let are_all_unanswered =
-            !held_slots.is_empty() && held_slots.iter().all(|slot| slot.free_in.is_some());
-        let (expected_wait, reason) = slots::explain_all_slots_held(&limit.name, counter, held_slots);
-        return Some(obstacle(
-            limit,
-            expected_wait,
-            format!("{} {reason}", opening(limit, expected_wait <= SOON, calls_run && !are_all_unanswered)),
-        ));
+        return Some(full_slots_obstacle(limit, counter, held_slots, calls_run));
     }
     Some(used_up_obstacle(limit, counter, calls_run))
+}
+
+/// The obstacle for a concurrency limit without a free slot. A slot of a call that was given up does no work,
+/// so calls then do not run at full speed.
+fn full_slots_obstacle(
+    limit: &Limit,
+    counter: &CounterFigures,
+    held: &[HeldSlot],
+    calls_run: bool,
+) -> Obstacle {
+    let slots = slots::explain_all_slots_held(&limit.name, counter, held);
+    let opening = match slots.certain_wait {
+        Some(wait) => format!("New calls must wait {}{}, because", human(wait), operations_suffix(limit)),
+        None => opening(limit, slots.expected_wait <= SOON, calls_run && !slots.has_given_up_calls),
+    };
+    obstacle(limit, slots.expected_wait, format!("{opening} {}", slots.reason))
 }
 
 /// The obstacle for a window or bucket that has no room.

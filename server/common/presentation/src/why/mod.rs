@@ -108,6 +108,7 @@ pub fn explain(usage: &GetResourceUsageResponse) -> Explanation {
     important.extend(delays::jobs(usage).map(|jobs| jobs.sentence));
     important.extend(shadow_sentences(usage));
     important.extend(leases::outlasted(usage));
+    important.extend(leases::reset_advice(usage));
     let Summary { mut sentences, gauge } = if obstacles.is_empty() {
         summarize_unblocked(usage)
     } else {

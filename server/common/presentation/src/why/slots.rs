@@ -4,7 +4,12 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use tollgate_proto::v1::{CounterFigures, GetResourceUsageResponse, HeldSlot, Refusals, limit::Kind};
 
-use super::{obstacle::Obstacle, paces::refusals_phrase, wording::list};
+use super::{
+    leases::is_given_up,
+    obstacle::Obstacle,
+    paces::refusals_phrase,
+    wording::{list, pluralize},
+};
 use crate::text::{
     code,
     duration::{self, from_wire, human},
@@ -79,13 +84,23 @@ fn lowered_slots_obstacle(slots: LoweredSlots<'_>) -> Obstacle {
     Obstacle::limited(sentence).with_limit(limit)
 }
 
-/// Says who holds all slots of a limit, as the reason in a sentence. Also returns for how long that will
-/// probably last.
+/// Why a concurrency limit has no free slot.
+pub(super) struct AllSlotsHeld {
+    /// Who holds the slots, as the reason in a sentence.
+    pub reason: String,
+    /// For how long that will probably last.
+    pub expected_wait: Duration,
+    /// Whether calls that were given up hold some of the slots.
+    pub has_given_up_calls: bool,
+    /// The time until a slot is free, if only such calls hold them.
+    pub certain_wait: Option<Duration>,
+}
+
 pub(super) fn explain_all_slots_held(
     limit: &str,
     counter: &CounterFigures,
     held: &[HeldSlot],
-) -> (Duration, String) {
+) -> AllSlotsHeld {
     let held: Vec<_> = held.iter().filter(|slot| slot.limit == limit).collect();
     let holders = holders(&held);
     let all_held = match counter.amount {
@@ -94,19 +109,31 @@ pub(super) fn explain_all_slots_held(
     };
     let mut reason = format!("{all_held}{}{}.", if holders.is_empty() { "" } else { ": " }, list(&holders));
 
-    // A slot has `free_in` if its call got no response. The calls of the other slots are still running.
-    let free_in: Vec<_> = held.iter().filter_map(|slot| slot.free_in).map(from_wire).collect();
-    reason.extend(unanswered_sentence(&free_in));
-    let running: Vec<_> = held.into_iter().filter(|slot| slot.free_in.is_none()).collect();
+    let (given_up, running): (Vec<_>, Vec<_>) = held.into_iter().partition(|slot| is_given_up(slot));
+    let (expired, unanswered): (Vec<_>, Vec<_>) = given_up.iter().partition(|slot| slot.lease_expired);
+    reason.extend(unanswered_sentence(&times_until_free(&unanswered)));
+    reason.extend(expired_sentence(&times_until_free(&expired)));
     if let Some(slot) = running.iter().max_by_key(|slot| age(slot)) {
-        let follows_unanswered = !free_in.is_empty();
-        reason += &oldest_slot_sentence(slot, follows_unanswered);
+        reason += &oldest_slot_sentence(slot, !given_up.is_empty());
     }
 
-    // Estimate the wait as the youngest running call's age, or the earliest `free_in` if that is shorter. A
-    // young call shows that slots are released often.
-    let expected_wait = running.into_iter().map(age).chain(free_in).min().unwrap_or(Duration::ZERO);
-    (expected_wait, reason)
+    // A limit that was lowered can have more holders than slots, and these must go first.
+    let surplus = counter.available.unsigned_abs() as usize;
+    let room_in = times_until_free(&given_up).get(surplus).copied();
+    AllSlotsHeld {
+        reason,
+        // A young call shows that slots are released often.
+        expected_wait: running.iter().map(|slot| age(slot)).chain(room_in).min().unwrap_or(Duration::ZERO),
+        has_given_up_calls: !given_up.is_empty(),
+        certain_wait: room_in.filter(|_| running.is_empty()),
+    }
+}
+
+/// When the slots of calls that were given up are free, starting with the first.
+fn times_until_free(slots: &[&HeldSlot]) -> Vec<Duration> {
+    let mut times: Vec<_> = slots.iter().filter_map(|slot| slot.free_in).map(from_wire).collect();
+    times.sort();
+    times
 }
 
 /// How many slots each consumer holds, such as ``3 by `sync` ``, starting with the most.
@@ -127,38 +154,44 @@ fn age(slot: &HeldSlot) -> Duration {
     slot.held_for.map_or(Duration::ZERO, from_wire)
 }
 
-/// The sentence about slots that calls without a response keep, and that are free after the times in
-/// `free_in`.
 fn unanswered_sentence(free_in: &[Duration]) -> Option<String> {
-    let first = human(*free_in.iter().min()?);
-    let last = human(*free_in.iter().max()?);
-    Some(match free_in.len() as u64 {
-        1 => format!(
-            " 1 call got no response, and the vendor may still be working on it: its slot is free in {first}."
-        ),
-        calls => format!(
-            " {} calls got no response, and the vendor may still be working on them: their slots are free in {}.",
-            thousands(calls),
-            if first == last { first } else { format!("{first} to {last}") }
-        ),
+    let when = when_free(free_in)?;
+    let them = if free_in.len() == 1 { "it" } else { "them" };
+    let calls = pluralize(free_in.len() as u64, "call", "calls");
+    Some(format!(" {calls} got no response, and the vendor may still be working on {them}: {when}."))
+}
+
+fn expired_sentence(free_in: &[Duration]) -> Option<String> {
+    let when = when_free(free_in)?;
+    Some(format!(
+        " {} out without a release: {when}.",
+        pluralize(free_in.len() as u64, "lease has run", "leases have run")
+    ))
+}
+
+/// Says when slots are free. `free_in` is sorted.
+fn when_free(free_in: &[Duration]) -> Option<String> {
+    let first = human(*free_in.first()?);
+    let last = human(*free_in.last()?);
+    Some(match free_in.len() {
+        1 => format!("its slot is free in {first}"),
+        _ if first == last => format!("their slots are free in {first}"),
+        _ => format!("their slots are free in {first} to {last}"),
     })
 }
 
-fn oldest_slot_sentence(slot: &HeldSlot, follows_unanswered: bool) -> String {
-    let lease = match slot.lease_left.map(from_wire) {
-        Some(left) if !left.is_zero() => format!("its lease ends in {} unless it is renewed", human(left)),
-        _ => "its lease has run out, and the slot is free soon".to_owned(),
-    };
+fn oldest_slot_sentence(slot: &HeldSlot, follows_given_up: bool) -> String {
     let hint = match slot.permit_id.as_str() {
         // The permit's id is hidden from this reader.
         "" => "its team or an administrator can release it".to_owned(),
         id => format!("`tollgate release {id}` frees it"),
     };
     format!(
-        " The oldest{} is held for {} by {} ({lease}); if that worker is gone, {hint}.",
-        if follows_unanswered { " other slot" } else { "" },
+        " The oldest{} is held for {} by {} (its lease ends in {} unless it is renewed); if that worker is gone, {hint}.",
+        if follows_given_up { " other slot" } else { "" },
         duration::wire(slot.held_for),
         holder_name(&slot.consumer),
+        duration::wire(slot.lease_left),
     )
 }
 

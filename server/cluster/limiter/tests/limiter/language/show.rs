@@ -333,6 +333,7 @@ fn held_slot(slot: &HeldSlot) -> String {
     let scope = scope_suffix(&slot.scope_value);
     let by = if holder.is_empty() { String::new() } else { format!(" by {holder}") };
     let left = match slot.free_in {
+        Some(left) if slot.lease_expired => format!("lease expired, free in {left}"),
         Some(left) => format!("unanswered, free in {left}"),
         None => format!("lease left {}", slot.lease_left),
     };

@@ -100,7 +100,7 @@ fn the_explanation_does_not_suggest_releasing_slots_of_unanswered_calls() {
         &usage,
         State::Limited,
         &[
-            "Calls run at full speed, and all 3 slots of `calls` are held: 3 by `crm`. 2 calls got no response, and the vendor \
+            "New calls must wait, because all 3 slots of `calls` are held: 3 by `crm`. 2 calls got no response, and the vendor \
            may still be working on them: their slots are free in 3s to 7s. The oldest other slot is held for 1m 20s by `crm` \
            (its lease ends in 40s unless it is renewed); if that worker is gone, `tollgate release 1-3` frees it.",
             "Calls that were given up hold 2 slots of `calls`. If you know that the vendor has finished them, run \
@@ -111,6 +111,53 @@ fn the_explanation_does_not_suggest_releasing_slots_of_unanswered_calls() {
     // Now the only running call has also ended without a response.
     usage.held[2].free_in = secs(9);
     assert!(!explain(&usage).sentences[0].contains("release"));
+}
+
+#[test]
+fn new_calls_learn_how_long_they_wait_for_slots_of_calls_that_were_given_up() {
+    let slot = |free_in, lease_expired| HeldSlot {
+        limit: "calls".into(),
+        permit_id: "1-1".into(),
+        lease_left: secs(0),
+        free_in: secs(free_in),
+        lease_expired,
+        ..HeldSlot::default()
+    };
+    for (held, opening, cause) in [
+        (
+            vec![slot(7, false)],
+            "New calls must wait 7s, because",
+            "still be working on it: its slot is free in 7s.",
+        ),
+        (
+            vec![slot(120, true)],
+            "New calls must wait 2m, because",
+            "without a release: its slot is free in 2m.",
+        ),
+        // The limit has been lowered to one slot.
+        (
+            vec![slot(9, true), slot(4, true)],
+            "New calls must wait 9s, because",
+            "slots are free in 4s to 9s.",
+        ),
+    ] {
+        let usage = modified_usage(|usage| {
+            let used = held.len() as u64;
+            let counter =
+                CounterFigures { amount: 1, used, available: 1 - used as i64, ..Default::default() };
+            add_limit(usage, "calls", concurrency_with_slots(1), counter);
+            usage.held = held.clone();
+        });
+
+        let Explanation { sentences, leading, .. } = explain(&usage);
+
+        assert!(sentences[0].starts_with(opening) && sentences[0].ends_with(cause), "{sentences:?}");
+        assert!(
+            sentences[leading - 1].contains("resource reset hubspot/acme --limit calls"),
+            "{sentences:?}"
+        );
+        assert!(!sentences.concat().contains("tollgate release"), "{sentences:?}");
+    }
 }
 
 #[test]
