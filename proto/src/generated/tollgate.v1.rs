@@ -315,6 +315,10 @@ pub struct ReleasePermitRequest {
     /// the response had not begun.
     #[prost(bool, tag = "15")]
     pub stream_closed: bool,
+    /// You release the permit in place of its worker, and know nothing about the call. If the lease has already expired,
+    /// the release fails as usual, but is not reported as a call that has outlasted its lease.
+    #[prost(bool, tag = "16")]
+    pub by_operator: bool,
 }
 /// The permit has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

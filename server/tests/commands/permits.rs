@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, exit, post_json};
+use crate::harness::{Cluster, eventually, exit, post_json};
 
 const LIMITS: &str = r#"
 [[resource]]
@@ -47,6 +47,27 @@ fn a_permit_released_as_unanswered_still_occupies_its_slot() {
     // Both attempts of this call may still be running.
     acquire().assert_fails_with(exit::DENIED, "call_under_way");
     cluster.run_cli(&["resource", "usage", "test/slots"]).assert_succeeds_with("unanswered, free in");
+}
+
+#[test]
+fn only_a_workers_late_release_reports_a_call_that_outlasted_its_lease() {
+    let cluster = Cluster::start();
+    cluster.define_resources(&LIMITS.replace("slots = 1", "slots = 1\nquarantine = \"20m\""));
+    let permit = cluster.run_cli_json(&["acquire", "test/slots", "--lease=1s"]);
+    let id = permit["permit_id"].as_str().unwrap();
+    let why = || cluster.run_cli(&["resource", "why", "test/slots"]).assert_succeeds().stdout;
+    eventually("the lease has run out", || why().contains("Recently, 1 lease"));
+    assert!(why().starts_with("New calls must wait") && !why().contains("tollgate release"), "{}", why());
+    cluster.run_cli(&["resource", "usage", "test/slots"]).assert_succeeds_with("expired, free in");
+
+    for options in [&[][..], &["--outcome=unknown"]] {
+        let release = cluster.run_cli(&[&["release", id], options].concat());
+        release.assert_fails_with(exit::CONFLICT, "tollgate resource why");
+    }
+    assert!(!why().contains("ran on after"), "{}", why());
+
+    cluster.run_cli(&["release", id, "--outcome=ok"]).assert_exit_code(exit::CONFLICT);
+    assert!(why().contains("ran on after"), "{}", why());
 }
 
 #[test]

@@ -185,6 +185,13 @@ impl Release {
         self.update_on_drop()
     }
 
+    /// Says that you release the permit in place of its worker, and know nothing about the call. If the lease
+    /// has already expired, the cluster then reports no call that has outlasted its lease.
+    pub fn by_operator(mut self) -> Release {
+        self.request.by_operator = true;
+        self
+    }
+
     /// Makes the permit keep or free its slots as this release would, in case that it is never awaited.
     fn update_on_drop(mut self) -> Release {
         if let Some(grant) = self.grant.as_ref().filter(|grant| grant.holds_slots) {

@@ -144,11 +144,13 @@ impl RecentDelays {
         }
     }
 
-    /// Counts a call as having outlasted its lease, if the command renews or releases its expired permit.
+    /// Counts a call as having outlasted its lease, if its worker renews or releases the expired permit.
     pub fn record_command_after_expiry(&mut self, command: &Command) {
         let permit = match command {
             Command::Renew(renew) => renew.permit,
-            Command::Release(release) if release.outcome != CallOutcome::NotSent => release.permit,
+            Command::Release(release) if release.outcome != CallOutcome::NotSent && !release.by_operator => {
+                release.permit
+            }
             _ => return,
         };
         let Some(lease) = self.expired.remove(&permit) else { return };

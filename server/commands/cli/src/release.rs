@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use tollgate_client::{Client, Outcome};
+use tollgate_client::{Client, Error, Outcome};
 
 use super::{Failure, Output, acquire::parse_amount, duration, output::seconds};
 
@@ -13,9 +13,9 @@ pub struct Args {
     permit_id: String,
 
     /// How the vendor call ended. `not-sent` refunds everything that the permit debited, so use it only if
-    /// you are certain.
-    #[arg(long, value_enum, default_value_t, default_value_ifs([("unanswered", "true", "unknown"), ("interrupted", "true", "unknown"), ("stream_closed", "true", "unknown")]))]
-    outcome: Ended,
+    /// you are certain [default: ok].
+    #[arg(long, value_enum, default_value_ifs([("unanswered", "true", "unknown"), ("interrupted", "true", "unknown"), ("stream_closed", "true", "unknown")]))]
+    outcome: Option<Ended>,
 
     /// The call got no response, so its slots stay taken until its lease would have ended. The outcome is
     /// `timeout`, which implies this flag, or by default `unknown`.
@@ -73,7 +73,10 @@ enum Ended {
 }
 
 pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode, Failure> {
-    let mut release = client.release(&args.permit_id).outcome(args.outcome.into());
+    let mut release = client.release(&args.permit_id).outcome(args.outcome.unwrap_or_default().into());
+    if !args.describes_call() {
+        release = release.by_operator();
+    }
     if args.stream_closed {
         release = release.stream_closed();
     } else if args.interrupted {
@@ -92,12 +95,33 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
     for (dimension, amount) in args.amounts {
         release = release.amount(dimension, amount);
     }
-    let held_for = release.await?;
+    let held_for = release.await.map_err(with_advice)?;
     output.print(
         || format!("released {} after {}", args.permit_id, duration::human(held_for)),
         || json!({ "permit_id": args.permit_id, "held_for_seconds": seconds(held_for) }),
     )?;
     Ok(ExitCode::SUCCESS)
+}
+
+impl Args {
+    /// Whether an option states something that only the call's worker knows.
+    fn describes_call(&self) -> bool {
+        let has_outcome = !matches!(self.outcome, None | Some(Ended::Unknown));
+        let is_unanswered = self.unanswered || self.interrupted || self.stream_closed;
+        has_outcome
+            || is_unanswered
+            || self.cost.is_some()
+            || !self.amounts.is_empty()
+            || self.call_id.is_some()
+    }
+}
+
+fn with_advice(error: Error) -> Failure {
+    match error {
+        Error::PermitEnded { .. } => Failure::from(error)
+            .advise("If it still holds a slot, `tollgate resource why NAME` says how to free that."),
+        _ => error.into(),
+    }
 }
 
 impl From<Ended> for Outcome {

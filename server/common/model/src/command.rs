@@ -230,6 +230,10 @@ pub struct Release {
     /// The caller has closed the stream of the unanswered call's response, and the vendor stops then.
     #[cbor(n(12), default, skip_if = "std::ops::Not::not")]
     pub stream_closed: bool,
+    /// The release does not come from the permit's worker, so it is no sign that the call has run until now.
+    /// Only the leader's monitoring reads this.
+    #[cbor(n(13), default, skip_if = "std::ops::Not::not")]
+    pub by_operator: bool,
 }
 
 impl Release {
@@ -248,6 +252,7 @@ impl Release {
             worker_may_be_gone: false,
             interrupted: false,
             stream_closed: false,
+            by_operator: false,
         }
     }
 }

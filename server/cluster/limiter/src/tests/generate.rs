@@ -91,6 +91,7 @@ fn release() -> impl Strategy<Value = Command> + Clone {
                 worker_may_be_gone: false,
                 interrupted: false,
                 stream_closed: false,
+                by_operator: false,
                 permit,
                 outcome,
                 cost,

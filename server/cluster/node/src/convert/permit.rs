@@ -103,6 +103,7 @@ pub fn release(
         worker_may_be_gone: unanswered && outcome == CallOutcome::Unknown,
         interrupted: unanswered && request.interrupted,
         stream_closed: unanswered && request.stream_closed,
+        by_operator: request.by_operator,
     });
     Ok((command.into(), interpretation))
 }

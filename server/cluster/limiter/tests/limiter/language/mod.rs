@@ -186,6 +186,7 @@ impl ScriptRunner {
             worker_may_be_gone,
             interrupted: optional_arg(args, "interrupted")?.unwrap_or(false),
             stream_closed: optional_arg(args, "stream_closed")?.unwrap_or(false),
+            by_operator: false,
             call_id,
             permit,
             outcome,

@@ -145,13 +145,13 @@ prop_compose! {
         ]),
         result_ttl in occasional_duration(),
         arrived_within in occasional_duration(),
-        stream_closed in any::<bool>(),
+        (stream_closed, by_operator) in any::<(bool, bool)>(),
         (call_id, unanswered, interrupted, frees_slot) in
             (text(), proptest::bool::weighted(0.1), any::<bool>(), proptest::bool::weighted(0.1)),
     ) -> v1::ReleasePermitRequest {
         v1::ReleasePermitRequest {
             permit_id, outcome, cost, amounts, feedback, result, result_ttl, arrived_within, call_id, unanswered,
-            interrupted, frees_slot, stream_closed,
+            interrupted, frees_slot, stream_closed, by_operator,
         }
     }
 }
@@ -295,6 +295,7 @@ proptest! {
         let keeps_slot_by_default = release.outcome == CallOutcome::Timeout && !request.frees_slot;
         prop_assert_eq!(release.unanswered, request.unanswered || keeps_slot_by_default);
         prop_assert_eq!(release.interrupted, release.unanswered && request.interrupted);
+        prop_assert_eq!(release.by_operator, request.by_operator);
         prop_assert_eq!(release.stream_closed, release.unanswered && request.stream_closed);
         prop_assert!(!(request.frees_slot && release.unanswered));
         let client_outcome = match request.outcome() {
