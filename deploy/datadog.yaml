@@ -3,4 +3,4 @@ instances:
   - openmetrics_endpoint: http://node1.example:7602/metrics
     namespace: tollgate
     raw_metric_prefix: tollgate_
-    metrics: [limit_.+, grants, consumer_grants, denials, vendor_calls, vendor_wait_.+, dead_letters, batch_records, waiting, queue_.+, stopped, pace_ratio, refused_calls_.+, is_leader, ready]
+    metrics: [limit_.+, grants, consumer_grants, denials, vendor_calls, vendor_wait_.+, given_up_.+, dead_letters, batch_records, waiting, queue_.+, stopped, pace_ratio, refused_calls_.+, is_leader, ready]

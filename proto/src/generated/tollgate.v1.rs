@@ -5332,6 +5332,12 @@ pub struct ResourceHistory {
     /// The total usage of all other consumers.
     #[prost(uint64, repeated, tag = "9")]
     pub other_consumers: ::prost::alloc::vec::Vec<u64>,
+    /// Calls that were released as unanswered. One that timed out is also in `timeouts`.
+    #[prost(uint64, repeated, tag = "10")]
+    pub unanswered: ::prost::alloc::vec::Vec<u64>,
+    /// Leases that ended without a release, as when their worker was killed.
+    #[prost(uint64, repeated, tag = "11")]
+    pub expired_leases: ::prost::alloc::vec::Vec<u64>,
 }
 /// The usage of one consumer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

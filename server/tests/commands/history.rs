@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::harness::{Cluster, exit, get_json};
+use crate::harness::{Cluster, eventually, exit, get_json, metric_values, scrape_metrics};
 
 const SLOTS: &str = r#"
 [[resource]]
@@ -86,6 +86,28 @@ fn a_span_gets_the_finest_steps_that_reach_its_start() {
     for (options, message) in mistakes {
         cluster.run_cli(&[&["history"], options].concat()).assert_fails_with(exit::INVALID_INPUT, message);
     }
+}
+
+#[test]
+fn calls_that_were_given_up_are_in_the_history_and_the_metrics() {
+    let cluster = Cluster::start();
+    cluster.define_resources(&format!("{}quarantine = \"20m\"", SLOTS.replace("test/history", "test/*")));
+    for (instance, lease) in [("test/a", "1m"), ("test/b", "1m"), ("test/a", "1s"), ("test/c", "10m")] {
+        let permit = cluster.run_cli_json(&["acquire", instance, "--lease", lease]);
+        if lease == "1m" {
+            let id = permit["permit_id"].as_str().unwrap();
+            cluster.run_cli(&["release", id, "--unanswered"]).assert_succeeds();
+        }
+    }
+
+    eventually("the table ends with 2 unanswered calls and 1 expired lease", || {
+        let table = cluster.run_cli(&["history"]).assert_succeeds_with("UNANSWERED  EXPIRED LEASES").stdout;
+        table.lines().any(|row| Vec::from_iter(row.split_whitespace()).ends_with(&["2", "1"]))
+    });
+
+    // The instances are summed under their template.
+    let slots = r#"tollgate_given_up_slots{resource="test/*",limit="slots"}"#;
+    eventually("each node shows 3 slots", || metric_values(&scrape_metrics(&cluster), slots) == [3.0; 3]);
 }
 
 #[test]

@@ -24,7 +24,9 @@ mod tally;
 mod view;
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{CallChange, CallOutcome, ClusterTime, Label, LogVersion, Nanos, ResourceName};
+use tollgate_limiter::{
+    CallChange, CallOutcome, ClusterTime, GivenUp, Label, LogVersion, Nanos, ResourceName,
+};
 
 use self::{
     busiest::{Busiest, Stats, Use},
@@ -84,6 +86,10 @@ struct ResourceHistory {
     /// The cost of calls, by consumer.
     #[n(6)]
     consumers: Busiest<Label, Series>,
+    #[cbor(n(7), default, skip_if = "Series::is_unused")]
+    unanswered: Series,
+    #[cbor(n(8), default, skip_if = "Series::is_unused")]
+    expired_leases: Series,
 }
 
 impl History {
@@ -107,7 +113,9 @@ impl History {
         series_name: impl Fn(&'a ResourceName) -> &'a ResourceName,
     ) {
         for change in changes {
-            if change.calls == 0 && change.cost == 0 && change.failure.is_none() {
+            let given_up = change.given_up.filter(|_| version >= LogVersion::HISTORY_COUNTS_GIVEN_UP_CALLS);
+            let has_failed = change.failure.is_some() || given_up.is_some();
+            if change.calls == 0 && change.cost == 0 && !has_failed {
                 continue;
             }
             let name = series_name(&change.resource);
@@ -116,7 +124,7 @@ impl History {
             let at = change.granted_at;
             // Only a call or a failure can earn the resource a place. For a correction of an earlier call, a
             // new entry would have nothing to correct and might evict another resource.
-            if change.calls > 0 || change.failure.is_some() {
+            if change.calls > 0 || has_failed {
                 let amount = change.calls.max(1).unsigned_abs();
                 self.resources.offer(name, Use { at, amount }, now, version);
             }
@@ -132,6 +140,11 @@ impl History {
             resource.consumers.entry_at(&change.consumer, at).add(at, change.cost);
             if let Some(series) = change.failure.and_then(|outcome| resource.failure_series(outcome)) {
                 series.add(now, 1);
+            }
+            match given_up {
+                Some(GivenUp::Unanswered) => resource.unanswered.add(now, 1),
+                Some(GivenUp::LeaseExpired) => resource.expired_leases.add(now, 1),
+                None => {}
             }
         }
     }
@@ -193,13 +206,24 @@ impl Stats for ResourceHistory {
     }
 
     fn merge(&mut self, other: &ResourceHistory, now: ClusterTime, version: LogVersion) {
-        let ResourceHistory { calls, throttled, client_errors, server_errors, timeouts, waiting, consumers } =
-            other;
+        let ResourceHistory {
+            calls,
+            throttled,
+            client_errors,
+            server_errors,
+            timeouts,
+            waiting,
+            consumers,
+            unanswered,
+            expired_leases,
+        } = other;
         self.calls.merge(calls, now, version);
         self.throttled.merge(throttled, now, version);
         self.client_errors.merge(client_errors, now, version);
         self.server_errors.merge(server_errors, now, version);
         self.timeouts.merge(timeouts, now, version);
+        self.unanswered.merge(unanswered, now, version);
+        self.expired_leases.merge(expired_leases, now, version);
         // Two peaks need not coincide, so their sum could overstate the queue.
         let sums_peaks = version < LogVersion::HISTORY_NAMES_NEWCOMERS;
         self.waiting.combine(waiting, if sums_peaks { u64::saturating_add } else { u64::max });

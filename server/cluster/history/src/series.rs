@@ -92,15 +92,20 @@ struct Rings {
     counts: [u64; POINTS_IN_ALL],
 }
 
-/// Checks at compile time that a full history takes less than 7 MiB. Each `+ 1` is the entry that sums the
-/// less busy resources or consumers, and 6 is the number of `Series` fields in `ResourceHistory`.
+/// Checks at compile time that a full history takes less than 8 MiB. Each `+ 1` is the entry that sums the
+/// less busy resources or consumers, and 8 is the number of `Series` fields in `ResourceHistory`.
 const _: () = {
     let resources = <super::ResourceHistory as Stats>::NAMED_MAX + 1;
-    let series = 6 + Series::NAMED_MAX + 1;
-    assert!(resources * series * size_of::<Rings>() < 7 << 20, "a history is some megabytes");
+    let series = 8 + Series::NAMED_MAX + 1;
+    assert!(resources * series * size_of::<Rings>() < 8 << 20, "a history is some megabytes");
 };
 
 impl Series {
+    /// Whether nothing was ever counted.
+    pub fn is_unused(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Adds to the count at this time, if that is not too long ago.
     pub fn add(&mut self, time: ClusterTime, amount: i64) {
         // An empty series has nothing to subtract from.

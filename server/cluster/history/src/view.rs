@@ -65,6 +65,12 @@ pub struct ResourceView {
     /// The use of all other consumers together.
     #[n(8)]
     pub other_consumers: Vec<u64>,
+    /// Calls that were released as unanswered.
+    #[cbor(n(9), default)]
+    pub unanswered: Vec<u64>,
+    /// Leases that ended without a release.
+    #[cbor(n(10), default)]
+    pub expired_leases: Vec<u64>,
 }
 
 /// One consumer's use of a resource.
@@ -183,6 +189,8 @@ impl ResourceHistory {
             waiting: counts(&self.waiting),
             consumers,
             other_consumers: counts(self.consumers.others()),
+            unanswered: counts(&self.unanswered),
+            expired_leases: counts(&self.expired_leases),
         }
     }
 }
@@ -199,9 +207,20 @@ impl ResourceView {
             waiting,
             consumers,
             other_consumers,
+            unanswered,
+            expired_leases,
         } = self;
-        let of_resource =
-            [calls, throttled, client_errors, server_errors, timeouts, waiting, other_consumers];
+        let of_resource = [
+            calls,
+            throttled,
+            client_errors,
+            server_errors,
+            timeouts,
+            waiting,
+            other_consumers,
+            unanswered,
+            expired_leases,
+        ];
         let of_consumers = consumers.iter_mut().map(|view| &mut view.cost);
         for counts in of_resource.into_iter().chain(of_consumers) {
             let kept = counts.get(steps.clone()).unwrap_or_default();
@@ -212,8 +231,17 @@ impl ResourceView {
 
     fn is_empty(&self) -> bool {
         let ResourceView { calls, throttled, client_errors, server_errors, timeouts, waiting, .. } = self;
-        [calls, throttled, client_errors, server_errors, timeouts, waiting]
-            .iter()
-            .all(|counts| counts.is_empty())
+        [
+            calls,
+            throttled,
+            client_errors,
+            server_errors,
+            timeouts,
+            waiting,
+            &self.unanswered,
+            &self.expired_leases,
+        ]
+        .iter()
+        .all(|counts| counts.is_empty())
     }
 }

@@ -8,6 +8,7 @@
 
 mod encoding;
 mod fullest;
+mod given_up;
 mod jobs;
 mod queues;
 mod templates;
@@ -22,6 +23,7 @@ use tollgate_replica::{handle::ReplicaHandle, members::NodeId};
 use self::{
     encoding::gauge,
     fullest::{FullestLimits, LimitGauge},
+    given_up::GivenUpSlots,
     queues::{encode_queue, merge_instance_queues},
     templates::Templates,
 };
@@ -80,6 +82,7 @@ fn encode(encoder: &mut DescriptorEncoder, figures: Figures) -> fmt::Result {
     drop(resources);
 
     gauges.limits.encode(encoder)?;
+    gauges.given_up.encode(encoder)?;
     templates.encode(encoder)?;
     encode_stopped(encoder, &gauges.stopped)?;
     encode_paced(encoder, &gauges.paced)?;
@@ -104,6 +107,7 @@ fn collect_resources(figures: &Figures) -> (ResourceGauges, Templates) {
     let mut gauges = ResourceGauges::default();
     let mut templates = Templates::default();
     for resource in resources.figures() {
+        gauges.given_up.add(&resource.name, resources);
         match (&resource.template, resources.definition(&resource.name)) {
             // An instance, which proxies call a tenant.
             (Some(_), Some(definition)) => {
@@ -128,6 +132,7 @@ fn collect_resources(figures: &Figures) -> (ResourceGauges, Templates) {
 #[derive(Default)]
 struct ResourceGauges {
     limits: FullestLimits,
+    given_up: GivenUpSlots,
     stopped: Vec<StoppedKey>,
     paced: Vec<PacedKey>,
     /// For each resource, the longest remaining pause that affects only some calls, such as the calls of one

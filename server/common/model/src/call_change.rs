@@ -33,6 +33,17 @@ pub struct CallChange {
     pub failure: Option<CallOutcome>,
     /// How the call has ended, if this command says so.
     pub result: Option<CallEnd>,
+    /// Set if the call was given up just now.
+    pub given_up: Option<GivenUp>,
+}
+
+/// How a call was given up. The vendor may still be working on such a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GivenUp {
+    /// Its release says that it got no complete response.
+    Unanswered,
+    /// Its lease has ended without a release.
+    LeaseExpired,
 }
 
 /// How a call has ended that the vendor has not throttled.

@@ -290,6 +290,8 @@ impl LogVersion {
     pub const CLOSED_STREAMS_FREE_SLOTS: LogVersion = LogVersion(12);
     /// The reset of a concurrency limit also frees the slots of silent workers, and counts what it has freed.
     pub const RESETS_COUNT_FREED_SLOTS: LogVersion = LogVersion(12);
+    /// The history counts unanswered calls and expired leases.
+    pub const HISTORY_COUNTS_GIVEN_UP_CALLS: LogVersion = LogVersion(12);
 }
 
 impl Default for LogVersion {

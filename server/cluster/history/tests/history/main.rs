@@ -37,6 +37,7 @@ fn granted_call(resource: &str, consumer: &str, at: ClusterTime) -> CallChange {
         cost: CALL_COST as i64,
         failure: None,
         result: None,
+        given_up: None,
     }
 }
 
@@ -201,6 +202,25 @@ fn the_history_omits_resources_that_the_reader_may_not_access() {
     assert_eq!(view.resources.len(), 1);
     assert_eq!(view.others, None);
     assert!(unfiltered_view(&history, Period::Hour, now).others.is_some());
+}
+
+#[test]
+fn calls_that_were_given_up_change_the_history_only_from_log_version_12() {
+    let now = at_second(1_000);
+    let given_up =
+        |how| CallChange { calls: 0, cost: 0, given_up: Some(how), ..granted_call("crm", "", now) };
+    let changes = [GivenUp::Unanswered, GivenUp::LeaseExpired, GivenUp::Unanswered].map(given_up);
+    let mut history = History::default();
+
+    history.record_calls(now, LogVersion(11), &changes, identity);
+    assert_eq!(minicbor::to_vec(&history).unwrap(), minicbor::to_vec(History::default()).unwrap());
+
+    record_calls(&mut history, now, &changes);
+    let decoded: History = minicbor::decode(&minicbor::to_vec(&history).unwrap()).unwrap();
+    for period in PERIODS {
+        let crm = &unfiltered_view(&decoded, period, now).resources[0];
+        assert_eq!((sum(&crm.calls), sum(&crm.unanswered), sum(&crm.expired_leases)), (0, 2, 1));
+    }
 }
 
 #[test]

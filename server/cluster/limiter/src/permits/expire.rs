@@ -53,6 +53,7 @@ impl Limiter {
         for _ in 0..ENDED_PER_ENTRY {
             let Some((id, permit)) = self.permits.table.expire_next(now) else { break };
             self.permits.leases_expired += 1;
+            self.events.record_expired_lease(id, permit);
             if !permit.slots.is_empty() && permit.silent_since.is_none() {
                 self.events.expired_leases.push(ExpiredLease::of(id, permit, false));
             }

@@ -202,6 +202,7 @@ fn statistics(report: &Report, call: &ReportedCall, now: Stamp) -> CallChange {
         cost: 0,
         failure: is_uncounted_failure(call).then_some(report.outcome),
         result: if is_duplicate { None } else { CallEnd::of(report.outcome, Some(&report.answer)) },
+        given_up: None,
     }
 }
 

@@ -6,8 +6,8 @@ use crate::{
     call::CallLabels,
     limits::Demand,
     model::{
-        Acquire, CallChange, CallEnd, CallOutcome, ClusterTime, Limit, LogVersion, Nanos, QuotaChange,
-        Release, Resource, Scope,
+        Acquire, CallChange, CallEnd, CallOutcome, ClusterTime, GivenUp, Limit, LogVersion, Nanos, PermitId,
+        QuotaChange, Release, Resource, Scope,
     },
     resource::ResourceState,
 };
@@ -49,6 +49,24 @@ impl Events {
             cost,
             failure: None,
             result: None,
+            given_up: None,
+        });
+    }
+
+    /// Counts a lease that has ended without a release.
+    pub(super) fn record_expired_lease(&mut self, id: PermitId, permit: &Permit) {
+        self.calls.push(CallChange {
+            resource: permit.resource.clone(),
+            consumer: permit.consumer.clone(),
+            endpoint: CallLabels::from_permit(permit).endpoint_or_operation().clone(),
+            permit: Some(id),
+            call_id: permit.call_id,
+            granted_at: permit.granted_at,
+            calls: 0,
+            cost: 0,
+            failure: None,
+            result: None,
+            given_up: Some(GivenUp::LeaseExpired),
         });
     }
 
@@ -140,6 +158,7 @@ pub(super) fn released_call(
         cost: cost_change,
         failure,
         result: if is_duplicate { None } else { CallEnd::of(outcome, release.answer.as_deref()) },
+        given_up: release.unanswered.then_some(GivenUp::Unanswered),
     }
 }
 

@@ -4,8 +4,8 @@ use super::{View, usage};
 use crate::{
     Limiter,
     model::{
-        DenialReason, Label, LimitFigures, Nanos, PaceStatus, Resource, ResourceName, ResourceUsage, Scope,
-        Stamp,
+        DenialReason, Label, LimitFigures, LimitName, Nanos, PaceStatus, Resource, ResourceName,
+        ResourceUsage, Scope, Stamp,
     },
     resource::ResourceState,
 };
@@ -98,6 +98,19 @@ impl ResourcesCopy {
             self.limiter.held_slots_of_limit(state, limit_index, self.limiter.now.cluster)
         });
         held.count() as u64
+    }
+
+    /// For each concurrency limit of a resource, the number of slots that calls hold which were given up.
+    pub fn given_up_slots(&self, name: &ResourceName) -> Vec<(&LimitName, u64)> {
+        let Some(state) = self.limiter.resources.get(name) else { return Vec::new() };
+        let mut by_limit = Vec::new();
+        for (index, limit) in state.definition().limits.iter().enumerate() {
+            if limit.kind.concurrency().is_some() {
+                let held = self.limiter.held_slots_of_limit(state, index, self.limiter.now.cluster);
+                by_limit.push((&limit.name, held.filter(|slot| slot.free_in.is_some()).count() as u64));
+            }
+        }
+        by_limit
     }
 
     /// The full usage of one resource, as [`View::usage`] returns it.

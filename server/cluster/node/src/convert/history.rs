@@ -101,6 +101,8 @@ fn resource_history(view: ResourceView) -> v1::ResourceHistory {
         waiting: view.waiting,
         consumers: view.consumers.into_iter().map(consumer_history).collect(),
         other_consumers: view.other_consumers,
+        unanswered: view.unanswered,
+        expired_leases: view.expired_leases,
     }
 }
 

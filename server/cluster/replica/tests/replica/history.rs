@@ -124,6 +124,29 @@ fn every_node_records_the_same_usage_history() {
 }
 
 #[test]
+fn the_history_counts_unanswered_calls_and_the_leases_of_silent_workers() {
+    let mut cluster = Cluster::three_nodes(1);
+    cluster.wait_for_log_version(LogVersion::LATEST);
+    cluster.call_leader(create_resource_with_slots(4));
+    let [answered, unanswered, silent, _forgotten] = [(); 4].map(|()| cluster.acquire_permit());
+    cluster.call_leader(release_with(answered, CallOutcome::Ok, None));
+    let release = Release { unanswered: true, ..Release::with_outcome(unanswered, CallOutcome::Unknown) };
+    cluster.call_leader(command(Command::Release(release)));
+    cluster.call_leader(command(Command::MarkSilent { permit: silent, is_unused: false }));
+
+    cluster.run_ms(120_000);
+
+    for id in 1..=3 {
+        let view = &last_hour(cluster.replica(id).machine()).resources[0];
+        assert_eq!(
+            (sum(&view.calls), sum(&view.unanswered), sum(&view.expired_leases)),
+            (4, 1, 2),
+            "node {id}"
+        );
+    }
+}
+
+#[test]
 fn queue_lengths_are_recorded_at_most_once_per_interval() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);

@@ -20,8 +20,16 @@ const ROWS: usize = 12;
 const SPARKLINE_CELLS: usize = 24;
 
 /// The columns that the overview and the timeline have in common.
-const HEADINGS: [&str; 6] =
-    ["CALLS", "THROTTLED", "CLIENT ERRORS", "SERVER ERRORS", "TIMEOUTS", "PEAK QUEUE"];
+const HEADINGS: [&str; 8] = [
+    "CALLS",
+    "THROTTLED",
+    "CLIENT ERRORS",
+    "SERVER ERRORS",
+    "TIMEOUTS",
+    "PEAK QUEUE",
+    "UNANSWERED",
+    "EXPIRED LEASES",
+];
 
 const ONLY_UNDER_OTHERS: &str = "This resource is not among the busiest, so any calls of this period are counted under (others). \
     `tollgate history` shows that sum.";
@@ -79,7 +87,8 @@ fn overview<'a>(resources: impl Iterator<Item = &'a ResourceHistory>, steps: usi
     let mut rows = Vec::new();
     for resource in resources {
         let name = if resource.name.is_empty() { "(others)" } else { &resource.name };
-        let [calls, throttled, client, server, timeouts, waiting] = figures(resource, 0..steps);
+        let [calls, throttled, client, server, timeouts, waiting, unanswered, expired] =
+            figures(resource, 0..steps);
         rows.push([
             name.to_owned(),
             calls,
@@ -89,10 +98,15 @@ fn overview<'a>(resources: impl Iterator<Item = &'a ResourceHistory>, steps: usi
             server,
             timeouts,
             waiting,
+            unanswered,
+            expired,
         ]);
     }
-    let [calls, throttled, client, server, timeouts, waiting] = HEADINGS;
-    table(["RESOURCE", calls, "OVER TIME", throttled, client, server, timeouts, waiting], &rows)
+    let [calls, throttled, client, server, timeouts, waiting, unanswered, expired] = HEADINGS;
+    table(
+        ["RESOURCE", calls, "OVER TIME", throttled, client, server, timeouts, waiting, unanswered, expired],
+        &rows,
+    )
 }
 
 fn over_time(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &TimeZone) -> String {
@@ -104,12 +118,12 @@ fn over_time(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &Ti
     let mut rows = Vec::new();
     for first_step in (0..steps).step_by(steps_per_row) {
         let from = local_time(begins_at + step * first_step as i64, zone);
-        let [calls, throttled, client, server, timeouts, waiting] =
+        let [calls, throttled, client, server, timeouts, waiting, unanswered, expired] =
             figures(resource, first_step..(first_step + steps_per_row).min(steps));
-        rows.push([from, calls, throttled, client, server, timeouts, waiting]);
+        rows.push([from, calls, throttled, client, server, timeouts, waiting, unanswered, expired]);
     }
-    let [calls, throttled, client, server, timeouts, waiting] = HEADINGS;
-    table(["FROM", calls, throttled, client, server, timeouts, waiting], &rows)
+    let [calls, throttled, client, server, timeouts, waiting, unanswered, expired] = HEADINGS;
+    table(["FROM", calls, throttled, client, server, timeouts, waiting, unanswered, expired], &rows)
 }
 
 /// RFC 3339 with the zone's offset, which `--from` and `--to` accept.
@@ -124,7 +138,8 @@ fn by_day(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &TimeZ
         let used_by = costs_by_consumer(resource, &steps).into_iter().filter(|(_, costs)| sum(costs) > 0);
         let used_by: Vec<_> =
             used_by.map(|(name, costs)| format!("{name} {}", thousands(sum(costs)))).collect();
-        let [calls, throttled, client, server, timeouts, waiting] = figures(resource, steps);
+        let [calls, throttled, client, server, timeouts, waiting, unanswered, expired] =
+            figures(resource, steps);
         rows.push([
             date.strftime("%a %F").to_string(),
             calls,
@@ -133,13 +148,18 @@ fn by_day(resource: &ResourceHistory, history: &GetHistoryResponse, zone: &TimeZ
             server,
             timeouts,
             waiting,
+            unanswered,
+            expired,
             used_by.join("; "),
         ]);
     }
-    let [calls, throttled, client, server, timeouts, waiting] = HEADINGS;
+    let [calls, throttled, client, server, timeouts, waiting, unanswered, expired] = HEADINGS;
     format!(
         "{}\nDays are in {}, and approximate. The first day and today are incomplete.",
-        table(["DAY", calls, throttled, client, server, timeouts, waiting, "USED BY"], &rows),
+        table(
+            ["DAY", calls, throttled, client, server, timeouts, waiting, unanswered, expired, "USED BY"],
+            &rows
+        ),
         zone.iana_name().unwrap_or("local time"),
     )
 }
@@ -168,18 +188,20 @@ fn costs_by_consumer<'r>(resource: &'r ResourceHistory, steps: &Range<usize>) ->
 }
 
 /// The cells under [`HEADINGS`] for a range of time steps.
-fn figures(resource: &ResourceHistory, steps: Range<usize>) -> [String; 6] {
+fn figures(resource: &ResourceHistory, steps: Range<usize>) -> [String; 8] {
     let kinds = [
         &resource.calls,
         &resource.throttled,
         &resource.client_errors,
         &resource.server_errors,
         &resource.timeouts,
+        &resource.unanswered,
+        &resource.expired_leases,
     ];
-    let [calls, throttled, client_errors, server_errors, timeouts] =
+    let [calls, throttled, client_errors, server_errors, timeouts, unanswered, expired] =
         kinds.map(|values| thousands(sum(within(values, &steps))));
     let waiting = within(&resource.waiting, &steps).iter().copied().max().unwrap_or_default();
-    [calls, throttled, client_errors, server_errors, timeouts, thousands(waiting)]
+    [calls, throttled, client_errors, server_errors, timeouts, thousands(waiting), unanswered, expired]
 }
 
 /// Returns the values in a range of time steps. A series that is all zeros arrives as an empty list, and

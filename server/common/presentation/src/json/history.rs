@@ -38,6 +38,8 @@ fn resource(history: &ResourceHistory) -> Value {
         "client_errors": history.client_errors,
         "server_errors": history.server_errors,
         "timeouts": history.timeouts,
+        "unanswered": history.unanswered,
+        "expired_leases": history.expired_leases,
         "waiting": history.waiting,
         "consumers": consumers.collect::<Vec<_>>(),
         "other_consumers": history.other_consumers,
