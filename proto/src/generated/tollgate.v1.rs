@@ -2366,6 +2366,10 @@ pub struct Resource {
     /// Set by the server for a template: the number of its instances. Ignored in requests.
     #[prost(uint64, optional, tag = "25")]
     pub instances: ::core::option::Option<u64>,
+    /// Set by the server: the pause that an operator has set on this resource itself, and that PauseResource would
+    /// replace. `pause` may instead be a longer one of the vendor or of the template. Ignored in requests.
+    #[prost(message, optional, tag = "26")]
+    pub own_pause: ::core::option::Option<Pause>,
 }
 /// The cost of an operation on limits without a dimension.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2594,6 +2598,9 @@ pub struct KeyStatus {
     /// Set while the key is paused.
     #[prost(message, optional, tag = "3")]
     pub pause: ::core::option::Option<Pause>,
+    /// Like `Resource.own_pause`, for this key.
+    #[prost(message, optional, tag = "4")]
+    pub own_pause: ::core::option::Option<Pause>,
 }
 /// One limit of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2842,6 +2849,10 @@ pub struct PauseResourceRequest {
     /// A human-readable reason, shown in denials. At most 200 bytes.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
+    /// Fail if the `own_pause` of the resource or key ends later than this pause would. The instances of a template then
+    /// also keep their longer pauses of the key.
+    #[prost(bool, tag = "5")]
+    pub never_shorten: bool,
 }
 /// The result of a pause.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3883,7 +3894,8 @@ pub mod resource_service_client {
         /// same resource or key, and survives updates of the definition. The pause of a template applies to all its instances,
         /// also to later ones.
         ///
-        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT, also for a key that the resource does not have.
+        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT, also for a key that the resource does not have. With
+        /// `never_shorten`, also FAILED_PRECONDITION PAUSED_FOR_LONGER.
         pub async fn pause_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::PauseResourceRequest>,
@@ -4140,7 +4152,8 @@ pub mod resource_service_server {
         /// same resource or key, and survives updates of the definition. The pause of a template applies to all its instances,
         /// also to later ones.
         ///
-        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT, also for a key that the resource does not have.
+        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT, also for a key that the resource does not have. With
+        /// `never_shorten`, also FAILED_PRECONDITION PAUSED_FOR_LONGER.
         async fn pause_resource(
             &self,
             request: tonic::Request<super::PauseResourceRequest>,

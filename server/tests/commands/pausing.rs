@@ -2,7 +2,7 @@
 //!
 //! A *key* names one of a resource's vendor API keys. Each key can be paused on its own.
 
-use crate::harness::{Cluster, exit};
+use crate::harness::{Cluster, exit, post_json};
 
 const RESOURCE: &str = r#"
 [[resource]]
@@ -89,4 +89,30 @@ fn paused_resources_and_keys_stay_paused_after_a_cluster_restart() {
     cluster
         .run_cli(&["resource", "key", "test/keys", "blue", "gone"])
         .assert_fails_with(exit::INVALID_INPUT, "draining");
+}
+
+#[test]
+fn a_pause_shortens_an_operators_pause_only_on_purpose() {
+    let cluster = Cluster::start();
+    cluster.define_resources(&(RESOURCE.to_owned() + &RESOURCE.replace("test/keys", "tenants/*")));
+    for target in [&["test/keys"][..], &["test/keys", "--key=blue"], &["tenants/*"], &["tenants/acme"]] {
+        let pause = |options: &[&str]| cluster.run_cli(&[&["resource", "pause"], target, options].concat());
+        for _ in 0..2 {
+            pause(&["--for=24h", "--reason=a ban"]).assert_succeeds();
+        }
+        let refusal = pause(&["--for=1h"]).assert_fails_with(exit::CONFLICT, "already paused for another 2");
+        assert!(refusal.stderr.contains("(a ban)") && refusal.stderr.contains("--replace"), "{refusal:?}");
+
+        for _ in 0..2 {
+            pause(&[]).assert_succeeds();
+        }
+        pause(&["--for=400d"]).assert_fails_with(exit::CONFLICT, "already paused until it is resumed");
+        pause(&["--for=48h", "--replace"]).assert_succeeds_with("paused for 2d");
+    }
+
+    // A program's request replaces the pause.
+    let request = serde_json::json!({ "name": "test/keys", "duration": "60s" });
+    let path = "/tollgate.v1.ResourceService/PauseResource";
+    let response = post_json(&cluster.client_address(1), path, &request);
+    assert_eq!(response["resource"]["ownPause"]["left"], "60s");
 }

@@ -110,11 +110,11 @@ impl Templates {
             TemplateChange::Delete { name_index } => OperatorTask::Delete(name_at(name_index)),
             TemplateChange::Pause { name_index, duration_ms } => {
                 let pause = Pause { left: duration_ms.map(Nanos::from_millis), reason: Label::default() };
-                OperatorTask::Command(Command::PauseResource(PauseResource {
-                    resource: name_at(name_index),
+                OperatorTask::Command(Command::PauseResource(PauseResource::new(
+                    name_at(name_index),
                     key,
                     pause,
-                }))
+                )))
             }
             TemplateChange::Resume { name_index } => {
                 let resume = ResumeResource { resource: name_at(name_index), key, all_keys: true };

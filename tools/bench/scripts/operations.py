@@ -138,7 +138,7 @@ class Operations:
         self.meter.request("POST", BATCH_PATH, {"requests": [{"resource": PROBED}] * len(batch)})
 
     def _grant_waiting(self) -> None:
-        self.meter.command("resource", "pause", self.focus, f"--for={LAST_PAUSE}")
+        self.meter.command("resource", "pause", self.focus, f"--for={LAST_PAUSE}", "--replace")
         _expect_grants(b"".join(receive(connection) for connection in self._batches), self.size)
 
     def _acquire_and_release(self) -> None:

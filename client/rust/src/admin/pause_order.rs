@@ -45,6 +45,13 @@ impl PauseOrder {
         self.0.reason = reason.into();
         self
     }
+
+    /// Fails with the [conflict](crate::Error::Conflict) `PAUSED_FOR_LONGER` if an operator has paused the
+    /// resource or key for longer. By default, the request replaces that pause.
+    pub fn never_shorten(mut self) -> PauseOrder {
+        self.0.never_shorten = true;
+        self
+    }
 }
 
 impl From<PauseOrder> for v1::PauseResourceRequest {

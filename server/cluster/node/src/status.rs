@@ -4,7 +4,8 @@
 use std::{collections::HashMap, fmt, time::Duration};
 
 use tollgate_definitions::message::{Invalid, duration};
-use tollgate_limiter::{CommandError, Nanos, RestoreError, Violation};
+use tollgate_limiter::{CommandError, Nanos, Pause, RestoreError, Violation};
+use tollgate_presentation::text::duration::human;
 use tollgate_proto::v1;
 use tollgate_replica::{
     backup::ExportError,
@@ -280,6 +281,10 @@ impl From<CommandError> for ApiError {
             CommandError::TooManyResources { .. } => failure(Code::ResourceExhausted, "TOO_MANY_RESOURCES")
                 .with_detail(Detail::Quota("resources".to_owned())),
             CommandError::InstanceInUse(_) => failure(Code::FailedPrecondition, "INSTANCE_IN_USE"),
+            CommandError::PausedForLonger(pause) => {
+                let problem = format_args!("it is already paused {}, and {rejection}", describe_pause(pause));
+                ApiError::new(Code::FailedPrecondition, "PAUSED_FOR_LONGER", problem)
+            }
             CommandError::TooManyInstances { template, .. } => {
                 failure(Code::ResourceExhausted, "TOO_MANY_INSTANCES")
                     .with_detail(Detail::Quota(format!("template:{template}")))
@@ -348,6 +353,15 @@ impl From<MemberRefusal> for ApiError {
             MemberRefusal::QuorumLost { .. } => failure(Code::FailedPrecondition, "QUORUM_LOST"),
         }
     }
+}
+
+/// The end and the reason of a pause, such as `for another 5m (maintenance)`.
+fn describe_pause(Pause { left, reason }: &Pause) -> String {
+    let end = match left {
+        Some(left) => format!("for another {}", human(Duration::from_nanos(left.0))),
+        None => "until it is resumed".to_owned(),
+    };
+    if reason.is_empty() { end } else { format!("{end} ({reason})") }
 }
 
 /// Returns a random duration from `delay` to twice `delay`, so that clients that were refused together do not

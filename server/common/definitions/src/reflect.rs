@@ -16,8 +16,16 @@ pub static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
 
 /// The fields of a resource that describe its current state. The server sets them, and ignores them in
 /// requests.
-pub const STATUS_FIELDS: [&str; 7] =
-    ["pause", "key_statuses", "conditions", "tightened", "refused_calls", "template", "instances"];
+pub const STATUS_FIELDS: [&str; 8] = [
+    "pause",
+    "own_pause",
+    "key_statuses",
+    "conditions",
+    "tightened",
+    "refused_calls",
+    "template",
+    "instances",
+];
 
 pub(crate) const DURATION: &str = "google.protobuf.Duration";
 pub(crate) const TIMESTAMP: &str = "google.protobuf.Timestamp";

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{Label, LimitName, Nanos, PermitId, ResourceName};
+use super::{CommandError, Label, LimitName, Nanos, PermitId, ResourceName, StoredResource};
 
 /// Whether permits can use a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -40,6 +40,15 @@ impl Pause {
     pub const SHORTEST: Nanos = Nanos::from_millis(1);
     /// The maximum duration of a timed pause. Equal to the longest period of a limit.
     pub const LONGEST: Nanos = Nanos::from_secs(400 * 24 * 3600);
+
+    /// Whether this pause ends after the other.
+    pub fn outlasts(&self, other: &Pause) -> bool {
+        match (self.left, other.left) {
+            (_, None) => false,
+            (None, Some(_)) => true,
+            (Some(left), Some(other)) => left > other,
+        }
+    }
 }
 
 /// A key that is not active, or is paused.
@@ -54,6 +63,9 @@ pub struct KeyStatus {
     /// Set while the key is paused.
     #[n(2)]
     pub pause: Option<Pause>,
+    /// The pause that an operator has set on the key of this resource itself.
+    #[n(3)]
+    pub own_pause: Option<Pause>,
 }
 
 /// Pause a resource or one of its keys. Replaces an earlier pause of that resource or key.
@@ -68,6 +80,39 @@ pub struct PauseResource {
     /// The duration of the pause, counted from now, and its reason.
     #[n(2)]
     pub pause: Pause,
+    /// Fail instead of replacing an operator's pause that ends later.
+    #[cbor(n(3), default, skip_if = "std::ops::Not::not")]
+    pub never_shorten: bool,
+}
+
+impl PauseResource {
+    /// A command that replaces any earlier pause.
+    pub fn new(resource: ResourceName, key: Label, pause: Pause) -> PauseResource {
+        PauseResource { resource, key, pause, never_shorten: false }
+    }
+
+    /// Checks `never_shorten` against the present state of the resource.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the operator's pause that the command would shorten.
+    pub fn check(&self, stored: &StoredResource) -> Result<(), CommandError> {
+        let own_pause = if self.key.is_empty() {
+            stored.own_pause.as_deref()
+        } else {
+            stored
+                .keys
+                .iter()
+                .find(|status| status.key == self.key)
+                .and_then(|status| status.own_pause.as_ref())
+        };
+        match own_pause {
+            Some(own) if self.never_shorten && own.outlasts(&self.pause) => {
+                Err(CommandError::PausedForLonger(own.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// End a pause early. Also ends the pauses and reduced rates that the vendor's responses caused.

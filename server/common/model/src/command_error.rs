@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{LimitName, ResourceName, RestoreError, TokenQuota, Violation};
+use super::{LimitName, Pause, ResourceName, RestoreError, TokenQuota, Violation};
 
 /// Why a command could not be carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
@@ -48,6 +48,10 @@ pub enum CommandError {
     )]
     #[n(32)]
     InstanceInUse(#[n(0)] ResourceName),
+    /// The command would shorten this pause of an operator.
+    #[error("the new pause would end sooner")]
+    #[n(33)]
+    PausedForLonger(#[n(0)] Pause),
     /// A limit per key, consumer or subject already has the maximum number of counters, and none of them is
     /// idle.
     #[error(

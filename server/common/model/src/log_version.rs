@@ -292,6 +292,8 @@ impl LogVersion {
     pub const RESETS_COUNT_FREED_SLOTS: LogVersion = LogVersion(12);
     /// The history counts unanswered calls and expired leases.
     pub const HISTORY_COUNTS_GIVEN_UP_CALLS: LogVersion = LogVersion(12);
+    /// A pause can state that it must not shorten an operator's pause.
+    pub const PAUSES_CAN_REFUSE_TO_SHORTEN: LogVersion = LogVersion(12);
 }
 
 impl Default for LogVersion {

@@ -140,6 +140,10 @@ pub struct StoredResource {
     /// For a template, the number of its instances.
     #[cbor(n(6), default, skip_if = "super::is_zero")]
     pub instances: u64,
+    /// The pause that an operator has set on this resource itself. It is boxed to keep every command's
+    /// outcome small.
+    #[n(7)]
+    pub own_pause: Option<Box<Pause>>,
 }
 
 impl StoredResource {
@@ -153,6 +157,7 @@ impl StoredResource {
             vendor: Box::default(),
             template: None,
             instances: 0,
+            own_pause: None,
         }
     }
 }

@@ -324,7 +324,7 @@ pub fn pause_for_ms(ms: u64) -> Command {
     let pause = Pause { left: Some(Nanos::from_millis(ms)), reason: Label::default() };
     let resource = resource_name();
     let key = Label::default();
-    Command::PauseResource(PauseResource { resource, key, pause })
+    Command::PauseResource(PauseResource::new(resource, key, pause))
 }
 
 /// A command that resumes the resource.

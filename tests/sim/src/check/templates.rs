@@ -187,7 +187,7 @@ mod tests {
             let template = template_with_max(resource_with_slots(1), 1);
             let mut run = HistoryBuilder::new(template.clone());
             let pause = Pause { left: Some(Nanos::from_secs(1)), reason: Label::default() };
-            let command = PauseResource { resource: template.name.clone(), key: Label::default(), pause };
+            let command = PauseResource::new(template.name.clone(), Label::default(), pause);
             let stored = Ok(CommandOutcome::Stored(StoredResource::new(template, 1)));
             run.log_at_ms(10, Command::PauseResource(command), stored);
             run.log_at_ms(granted_ms, acquire("a"), permit_with_slot(1, 0));

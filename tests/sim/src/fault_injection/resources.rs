@@ -23,7 +23,7 @@ impl Simulation {
         let pause = Pause { left: Some(Nanos::from_millis(duration_ms)), reason: Label::default() };
         let resource = workload::resource_name(resource_number);
         let whole_resource = Label::default();
-        let request = PauseResource { resource, key: whole_resource, pause };
+        let request = PauseResource::new(resource, whole_resource, pause);
         self.submit_task(OperatorTask::Command(Command::PauseResource(request)));
     }
 

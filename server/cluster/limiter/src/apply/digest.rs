@@ -170,6 +170,7 @@ fn error_tag(rejection: &CommandError) -> u64 {
         CommandError::Restore(_) => 30,
         CommandError::TooManyInstances { .. } => 31,
         CommandError::InstanceInUse(_) => 32,
+        CommandError::PausedForLonger(_) => 33,
         CommandError::TokenExists => 17,
         CommandError::TokenNotFound => 18,
         CommandError::TooManyTokens { .. } => 19,

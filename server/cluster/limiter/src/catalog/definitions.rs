@@ -190,10 +190,11 @@ impl Limiter {
 
     /// Describes a resource for the API. For a template, this includes the number of its instances.
     pub(crate) fn describe_resource(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
+        let template = state.origin.template().and_then(|name| self.resources.get(name));
         StoredResource {
             template: state.origin.template().cloned(),
             instances: self.catalog.templates.instances_of(&state.definition().name),
-            ..state.health.describe(&state.limits, now)
+            ..state.health.describe(&state.limits, template.map(|template| &template.health), now)
         }
     }
 

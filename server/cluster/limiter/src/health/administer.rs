@@ -27,24 +27,38 @@ pub(crate) enum OperatorAction {
     Resume,
     #[n(2)]
     SetKeyState(#[n(0)] KeyState),
+    /// Pauses a key, except in instances that have paused it for longer.
+    #[n(3)]
+    PauseKeyUnlessLonger(#[n(0)] Pause),
 }
 
 impl Limiter {
     pub(crate) fn pause(&mut self, command: &PauseResource) -> CommandResult {
         check_pause_duration(command.pause.left).map_err(CommandError::Invalid)?;
+        let PauseResource { resource: name, key, pause, .. } = command;
         let now = self.now.cluster;
+        let never_shortens =
+            command.never_shorten && self.log_version >= LogVersion::PAUSES_CAN_REFUSE_TO_SHORTEN;
+        if never_shortens {
+            command.check(&self.stored_resource(name)?)?;
+        }
         // A call in flight may find the balance spent just after an operator has paused the resource.
         let yields = self.log_version >= LogVersion::RESETS_END_BALANCE_PAUSES
-            && command.pause.reason.as_str().starts_with(Pause::SPENT_BALANCE);
-        let state = resource_with_key(&mut self.resources, &command.resource, &command.key)?;
-        if !(yields && state.health.availability.has_own_pause(&command.key, now)) {
-            state.health.availability.pause(&command.key, &command.pause, now);
+            && pause.reason.as_str().starts_with(Pause::SPENT_BALANCE);
+        let state = resource_with_key(&mut self.resources, name, key)?;
+        // A template and its instances store their pauses of a key in the same place.
+        if never_shortens && !key.is_empty() {
+            state.health.availability.pause_unless_longer(key, pause, now);
+            return self.finish_operator_action(
+                name,
+                key,
+                OperatorAction::PauseKeyUnlessLonger(pause.clone()),
+            );
         }
-        self.finish_operator_action(
-            &command.resource,
-            &command.key,
-            OperatorAction::Pause(command.pause.clone()),
-        )
+        if !(yields && state.health.availability.has_own_pause(key, now)) {
+            state.health.availability.pause(key, pause, now);
+        }
+        self.finish_operator_action(name, key, OperatorAction::Pause(pause.clone()))
     }
 
     /// Ends a pause, and records the circuit breakers that close as a result.
@@ -104,6 +118,9 @@ impl Health {
                 self.availability.pause_with_template(pause, now)
             }
             OperatorAction::Pause(pause) => self.availability.pause(key, pause, now),
+            OperatorAction::PauseKeyUnlessLonger(pause) => {
+                self.availability.pause_unless_longer(key, pause, now)
+            }
             OperatorAction::SetKeyState(state) => self.availability.set_state(key, *state),
             OperatorAction::Resume => {
                 // Preserve a pause that an operator set on this instance itself, which `resume` would clear.

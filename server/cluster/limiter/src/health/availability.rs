@@ -73,7 +73,7 @@ impl Availability {
             self.keys.get(key).and_then(|of_key| longest_remaining(&of_key.pause, &of_key.vendor_pause, now));
         let whole_resource = Label::default();
         match (resource_pause, key_pause) {
-            (Some(resource_pause), Some(key_pause)) if lasts_longer(&key_pause, &resource_pause) => {
+            (Some(resource_pause), Some(key_pause)) if key_pause.outlasts(&resource_pause) => {
                 Gate::paused(key.clone(), key_pause)
             }
             (Some(resource_pause), _) => Gate::paused(whole_resource, resource_pause),
@@ -146,9 +146,32 @@ impl Availability {
 
     /// Whether a `pause` command is in force for the key. An empty key means the whole resource.
     pub(crate) fn has_own_pause(&self, key: &Label, now: ClusterTime) -> bool {
-        let pause =
-            if key.is_empty() { Some(&self.pause) } else { self.keys.get(key).map(|of_key| &of_key.pause) };
-        pause.is_some_and(|pause| remaining(pause, now).is_some())
+        remaining(self.commanded_pause(key), now).is_some()
+    }
+
+    /// The pause that an operator has set on the key of this resource itself. An empty key means the whole
+    /// resource. `template` is the availability of an instance's template.
+    pub(crate) fn own_pause(
+        &self,
+        key: &Label,
+        template: Option<&Availability>,
+        now: ClusterTime,
+    ) -> Option<Pause> {
+        let stored = self.commanded_pause(key);
+        // An instance stores its template's pause of a key as a copy, in the place of its own.
+        if !key.is_empty() && template.is_some_and(|template| template.commanded_pause(key) == stored) {
+            return None;
+        }
+        remaining(stored, now).filter(|pause| !pause.reason.as_str().starts_with(Pause::SPENT_BALANCE))
+    }
+
+    /// Like [`pause`](Self::pause), but keeps an earlier pause that ends later, unless that is for a spent
+    /// balance.
+    pub(crate) fn pause_unless_longer(&mut self, key: &Label, pause: &Pause, now: ClusterTime) {
+        let template = None;
+        if !self.own_pause(key, template, now).is_some_and(|earlier| earlier.outlasts(pause)) {
+            self.pause(key, pause, now);
+        }
     }
 
     /// Ends the pauses that proxies have set because the vendor's balance was spent.
@@ -227,7 +250,7 @@ impl Availability {
             let Some(of_key) = self.keys.get(key) else { continue };
             let pause = longest_remaining(&of_key.pause, &of_key.vendor_pause, now);
             if of_key.state != KeyState::Active || pause.is_some() {
-                keys.push(KeyStatus { key: key.clone(), state: of_key.state, pause });
+                keys.push(KeyStatus { key: key.clone(), state: of_key.state, pause, own_pause: None });
             }
         }
         let pause = longest_remaining(self.operator_pause(), &self.vendor_pause, now);
@@ -292,6 +315,11 @@ impl Availability {
         later_ending(&self.pause, &self.template_pause)
     }
 
+    /// What the last `pause` command for the key has stored. An empty key means the whole resource.
+    fn commanded_pause(&self, key: &Label) -> &Option<PausedUntil> {
+        if key.is_empty() { &self.pause } else { self.keys.get(key).map_or(&None, |of_key| &of_key.pause) }
+    }
+
     fn set_pause(&mut self, key: &Label, pause: Option<PausedUntil>) {
         if key.is_empty() {
             self.pause = pause;
@@ -324,17 +352,8 @@ fn longest_remaining(
     now: ClusterTime,
 ) -> Option<Pause> {
     match (remaining(by_operator, now), remaining(by_vendor, now)) {
-        (Some(by_operator), Some(by_vendor)) if lasts_longer(&by_vendor, &by_operator) => Some(by_vendor),
+        (Some(by_operator), Some(by_vendor)) if by_vendor.outlasts(&by_operator) => Some(by_vendor),
         (by_operator, by_vendor) => by_operator.or(by_vendor),
-    }
-}
-
-/// Whether `first` ends after `other`. A pause whose `left` is `None` is endless.
-fn lasts_longer(first: &Pause, other: &Pause) -> bool {
-    match (first.left, other.left) {
-        (_, None) => false,
-        (None, Some(_)) => true,
-        (Some(first), Some(other)) => first > other,
     }
 }
 

@@ -16,14 +16,24 @@ use crate::{
 
 impl Health {
     /// The resource as the API shows it: its definition as written, with its current pauses and the vendor's
-    /// health.
-    pub(crate) fn describe(&self, limits: &Limits, now: ClusterTime) -> StoredResource {
+    /// health. `template` is the health of an instance's template.
+    pub(crate) fn describe(
+        &self,
+        limits: &Limits,
+        template: Option<&Health>,
+        now: ClusterTime,
+    ) -> StoredResource {
         let definition = limits.definition();
         let mut stored = self.availability.describe(
             Resource::clone(limits.written_definition()),
             limits.generation(),
             now,
         );
+        let of_template = template.map(|template| &*template.availability);
+        stored.own_pause = self.availability.own_pause(&Label::default(), of_template, now).map(Box::new);
+        for status in &mut stored.keys {
+            status.own_pause = self.availability.own_pause(&status.key, of_template, now);
+        }
         self.add_restricted_pauses(definition, &mut stored, now);
         let vendor = VendorStatus {
             conditions: self.vendor_conditions(definition, now),
@@ -128,6 +138,7 @@ impl Health {
                     key: key.clone(),
                     state: Default::default(),
                     pause: Some(pause),
+                    own_pause: None,
                 }),
             }
         }

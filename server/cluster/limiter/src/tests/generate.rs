@@ -113,11 +113,7 @@ fn pause_or_key_command() -> impl Strategy<Value = Command> + Clone {
     let target = || (resource_name(), label(&["", "blue", "green"]));
     let pause_duration = option::weighted(0.8, select(vec![1, 7, 900, 90_000]).prop_map(Nanos::from_millis));
     let pause = (target(), pause_duration).prop_map(|((resource, key), left)| {
-        Command::PauseResource(PauseResource {
-            resource,
-            key,
-            pause: Pause { left, reason: Label::default() },
-        })
+        Command::PauseResource(PauseResource::new(resource, key, Pause { left, reason: Label::default() }))
     });
     let resume = (target(), any::<bool>()).prop_map(|((resource, key), all_keys)| {
         Command::ResumeResource(ResumeResource { resource, key, all_keys })

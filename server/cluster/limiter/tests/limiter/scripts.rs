@@ -27,6 +27,8 @@ macro_rules! scripts {
 
 scripts! {
     a_pause_lets_single_probes_through
+    a_pause_can_refuse_to_shorten_an_operators_pause
+    a_pause_always_replaced_the_last_in_log_version_11
     a_hold_covers_a_lease_that_ends_without_a_release
     a_hold_ended_with_the_lease_in_log_version_11
     a_hold_covers_a_slow_504

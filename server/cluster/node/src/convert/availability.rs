@@ -16,7 +16,7 @@ use tollgate_proto::v1;
 const KEY_STATES: &str = "KEY_STATE_ACTIVE, KEY_STATE_DRAINING or KEY_STATE_DISABLED";
 
 /// Parses and validates a `PauseResource` request.
-pub fn pause_command(request: &v1::PauseResourceRequest) -> Result<Command, Invalid> {
+pub fn pause_command(request: &v1::PauseResourceRequest) -> Result<PauseResource, Invalid> {
     let mut fields = Fields::default();
     let resource = fields.name("name", ResourceName::or_template(&visible(&request.name)));
     let key = fields.name("key", Label::new(&visible(&request.key)));
@@ -28,7 +28,7 @@ pub fn pause_command(request: &v1::PauseResourceRequest) -> Result<Command, Inva
         return fields.finish(None);
     };
     let pause = Pause { left: duration, reason };
-    fields.finish(Some(Command::PauseResource(PauseResource { resource, key, pause })))
+    fields.finish(Some(PauseResource { resource, key, pause, never_shorten: request.never_shorten }))
 }
 
 /// Parses and validates a `ResumeResource` request.

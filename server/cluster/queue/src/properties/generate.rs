@@ -267,7 +267,7 @@ fn operator_command() -> impl Strategy<Value = Command> {
     let pause_duration = option::weighted(0.8, select(vec![500, 20_000]).prop_map(Nanos::from_millis));
     let pause = (resource_and_key(), pause_duration).prop_map(|((resource, key), left)| {
         let pause = Pause { left, reason: Label::default() };
-        Command::PauseResource(PauseResource { resource, key: label(key), pause })
+        Command::PauseResource(PauseResource::new(resource, label(key), pause))
     });
     let resume = resource_and_key()
         .prop_map(|(resource, key)| ResumeResource { resource, key: label(key), all_keys: true })

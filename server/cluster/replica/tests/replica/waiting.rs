@@ -159,7 +159,7 @@ fn a_waiter_is_granted_when_a_pause_ends_or_a_limit_is_raised() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
     let pause = Pause { left: Some(Nanos::from_secs(3)), reason: Label::default() };
-    let pause_command = PauseResource { resource: resource_name(), key: Label::default(), pause };
+    let pause_command = PauseResource::new(resource_name(), Label::default(), pause);
     cluster.call_leader(command(Command::PauseResource(pause_command)));
     let call = cluster.send_call(leader, acquire_waiting(None, MINUTE_MS));
     let after_ms = wait_for_grant_ms(&mut cluster, call);
@@ -257,7 +257,7 @@ fn a_slot_goes_to_the_next_queued_request_if_the_first_is_throttled_during_its_c
             Resource { keys: keys.to_vec(), ..resource_with_slots(1) },
         );
         let pause = Pause { left: Some(Nanos::from_secs(1)), reason: Label::default() };
-        let pause_command = PauseResource { resource: resource_name(), key: Label::default(), pause };
+        let pause_command = PauseResource::new(resource_name(), Label::default(), pause);
         cluster.call_leader(command(Command::PauseResource(pause_command)));
         let calls = keys.clone().map(|key| {
             cluster.run_ms(10);

@@ -32,6 +32,10 @@ pub struct Pausing {
     /// The reason for the pause, shown in denials.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
+
+    /// Replace an operator's pause even if it ends later. Without this option, the command then fails.
+    #[arg(long)]
+    replace: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -68,11 +72,11 @@ enum State {
 }
 
 pub async fn pause(client: &Client, output: Output, args: Pausing) -> Result<(), Failure> {
-    let Pausing { name, key, lasts, reason } = args;
+    let Pausing { name, key, lasts, reason, replace } = args;
     // Clamp a duration that overflows the protobuf type. The server then rejects it as too long.
     let longest = prost_types::Duration { seconds: i64::MAX, nanos: 0 };
     let duration = lasts.map(|lasts| prost_types::Duration::try_from(lasts).unwrap_or(longest));
-    let request = PauseResourceRequest { name, key, duration, reason };
+    let request = PauseResourceRequest { name, key, duration, reason, never_shorten: !replace };
     let resource = client.resources().pause(request).await?;
     // The proxy may count an LLM model's calls under its family, the models that share a limit.
     template::warn_if_counted_as_family(&resource);

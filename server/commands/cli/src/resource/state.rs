@@ -235,8 +235,12 @@ mod tests {
 
     #[test]
     fn the_state_text_says_how_many_keys_each_restriction_affects() {
-        let status =
-            |key: &str, state: KeyState, pause| KeyStatus { key: key.to_owned(), state: state.into(), pause };
+        let status = |key: &str, state: KeyState, pause| KeyStatus {
+            key: key.to_owned(),
+            state: state.into(),
+            pause,
+            own_pause: None,
+        };
         let key_statuses = vec![
             status("a", KeyState::Disabled, None),
             status("b", KeyState::Active, pause(60)),

@@ -17,5 +17,10 @@ pub fn key_status(status: KeyStatus) -> v1::KeyStatus {
         KeyState::Draining => v1::KeyState::Draining,
         KeyState::Disabled => v1::KeyState::Disabled,
     };
-    v1::KeyStatus { key: status.key.to_string(), state: state.into(), pause: status.pause.map(pause) }
+    v1::KeyStatus {
+        key: status.key.to_string(),
+        state: state.into(),
+        pause: status.pause.map(pause),
+        own_pause: status.own_pause.map(pause),
+    }
 }

@@ -24,6 +24,7 @@ pub fn resource(stored: StoredResource) -> v1::Resource {
         vendor,
         template,
         instances: instance_count,
+        own_pause,
     } = stored;
     v1::Resource {
         name: resource.name.to_string(),
@@ -34,6 +35,7 @@ pub fn resource(stored: StoredResource) -> v1::Resource {
         description: resource.description.to_string(),
         generation,
         pause: paused.map(pause),
+        own_pause: own_pause.map(|own| pause(*own)),
         key_statuses: keys.into_iter().map(key_status).collect(),
         budgets: resource.budgets.into_iter().map(budget_to_wire).collect(),
         max_waiters: resource.queueing.max_waiters,

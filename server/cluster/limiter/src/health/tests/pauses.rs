@@ -79,7 +79,7 @@ impl AvailabilityModel {
     /// Updates the model with a command that the limiter has accepted.
     fn record(&mut self, command: &Command, now: ClusterTime) {
         match command.clone() {
-            Command::PauseResource(PauseResource { resource, key, pause }) => {
+            Command::PauseResource(PauseResource { resource, key, pause, .. }) => {
                 self.operator_pauses.insert((resource, key), pause.left.map(|left| now + left));
             }
             Command::ResumeResource(ResumeResource { resource, key, all_keys }) => {

@@ -18,7 +18,8 @@
 //! * `update RESOURCE "LIMIT"… [SETTINGS] [generation=N]` replaces its definition. N is the version of the
 //!   definition that the caller expects to replace, by default the current one.
 //! * `delete RESOURCE [generation=N] [force=true]` removes it.
-//! * `pause RESOURCE [key=…] [for=SPAN] [reason=…]` stops grants for a while, or until `resume`.
+//! * `pause RESOURCE [key=…] [for=SPAN] [reason=…]
+//!   [never_shorten=true]` stops grants for a while, or until `resume`.
 //! * `resume RESOURCE [key=…] [all_keys=false]` ends a pause and the effects of feedback. With
 //!   `all_keys=false`, it affects only the named key, as in the logs of old releases.
 //! * `key RESOURCE KEY active|draining|disabled` sets the state of one of the vendor's API keys.

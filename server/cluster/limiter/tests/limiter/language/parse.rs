@@ -114,6 +114,7 @@ pub fn pause(args: &mut ArgumentConsumer) -> Parsed<PauseResource> {
             left: optional_arg_with(args, "for", duration)?,
             reason: label_or_empty(args, "reason")?,
         },
+        never_shorten: optional_arg(args, "never_shorten")?.unwrap_or(false),
     })
 }
 

@@ -105,7 +105,7 @@ impl Cluster {
 
     fn pause(&mut self, resource: &str, seconds: Option<u64>) {
         let pause = Pause { left: seconds.map(Nanos::from_secs), reason: Label::default() };
-        let command = PauseResource { resource: resource_name(resource), key: Label::default(), pause };
+        let command = PauseResource::new(resource_name(resource), Label::default(), pause);
         self.at_second(0).apply(Command::PauseResource(command)).unwrap();
     }
 

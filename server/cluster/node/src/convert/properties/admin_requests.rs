@@ -71,10 +71,11 @@ proptest! {
         key in text(),
         duration in duration(),
         reason in text(),
+        never_shorten in any::<bool>(),
     ) {
-        let request = v1::PauseResourceRequest { name, key, duration, reason };
+        let request = v1::PauseResourceRequest { name, key, duration, reason, never_shorten };
         let command = match availability::pause_command(&request) {
-            Ok(command) => command,
+            Ok(command) => Command::PauseResource(command),
             Err(invalid) => return check_error_names_field(invalid, "PauseResourceRequest"),
         };
         check_cbor_round_trip(&command)?;
@@ -84,6 +85,7 @@ proptest! {
         prop_assert!(parsed.pause.left.is_none_or(|left| (Pause::SHORTEST..=Pause::LONGEST).contains(&left)));
         prop_assert_eq!(parsed.pause.left.map(wire_duration), request.duration);
         prop_assert_eq!(parsed.pause.reason.as_str(), &request.reason);
+        prop_assert_eq!(parsed.never_shorten, never_shorten);
     }
 
     #[test]

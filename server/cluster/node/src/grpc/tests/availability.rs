@@ -62,7 +62,7 @@ async fn pause(node: &TestNode, key: &str, duration: Option<Duration>) -> v1::Re
     let name = NAME.into();
     let key = key.into();
     let reason = "deploy".into();
-    let request = v1::PauseResourceRequest { name, key, duration, reason };
+    let request = v1::PauseResourceRequest { name, key, duration, reason, never_shorten: false };
     node.resources().pause_resource(request).await.unwrap().into_inner().resource.unwrap()
 }
 
@@ -151,7 +151,17 @@ async fn the_error_for_an_invalid_availability_change_identifies_the_field() {
         let key = key.to_owned();
         let reason = reason.to_owned();
         let mut client = resources.clone();
-        async move { client.pause_resource(v1::PauseResourceRequest { name, key, duration, reason }).await }
+        async move {
+            client
+                .pause_resource(v1::PauseResourceRequest {
+                    name,
+                    key,
+                    duration,
+                    reason,
+                    never_shorten: false,
+                })
+                .await
+        }
     };
     assert_rejected(pause("red", 1, ""), "key").await;
     assert_rejected(pause(WHOLE_RESOURCE, 0, ""), "duration").await;

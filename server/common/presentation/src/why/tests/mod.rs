@@ -366,7 +366,8 @@ fn a_limit_that_the_vendor_reports_as_used_up_stops_the_resource() {
 
 #[test]
 fn a_resource_is_reported_as_stopped_if_none_of_its_keys_is_usable() {
-    let status = |key: &str, state: KeyState| KeyStatus { key: key.into(), state: state.into(), pause: None };
+    let status =
+        |key: &str, state: KeyState| KeyStatus { key: key.into(), state: state.into(), ..Default::default() };
     let mut usage = usage_with_modified_resource(|resource| {
         resource.keys = ["a", "b", "c"].map(str::to_owned).to_vec();
         resource.key_statuses = vec![status("a", KeyState::Disabled), status("b", KeyState::Draining)];

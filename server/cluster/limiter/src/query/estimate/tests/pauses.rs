@@ -49,7 +49,7 @@ fn an_estimate_starts_the_work_only_after_the_resources_pause_ends() {
         let resource = ResourceName::new(RESOURCE_NAME).unwrap();
         let key = Label::default();
         let pause = Pause { left, reason: Label::default() };
-        apply(&mut limiter, stamp, Command::PauseResource(PauseResource { resource, key, pause }));
+        apply(&mut limiter, stamp, Command::PauseResource(PauseResource::new(resource, key, pause)));
         estimate(&limiter, stamp, vec![calls(110)]).steps.remove(0)
     };
 
