@@ -1,6 +1,7 @@
 """The dashboard as an operator uses it: it keeps the reader's place, offers what the token allows, and says what is true."""
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -55,8 +56,8 @@ def define(cluster: Cluster, name: str, *limits: str, **fields: Any) -> None:
     cluster.apply(definition(name, *limits, **fields))
 
 
-def acquire(cluster: Cluster, name: str, consumer: str = "") -> str:
-    request = permit_pb2.AcquirePermitRequest(resource=name, consumer=consumer, lease=seconds(600))
+def acquire(cluster: Cluster, name: str, consumer: str = "", lease: int = 600, cost: int = 1) -> str:
+    request = permit_pb2.AcquirePermitRequest(resource=name, consumer=consumer, lease=seconds(lease), cost=cost)
     permit: str = cluster.nodes[0].permits.AcquirePermit(request, timeout=30).granted.permit_id
     assert permit
     return permit
@@ -145,6 +146,32 @@ def test_the_search_filter_page_period_and_position_survive_a_reload_and_going_b
             assert page.until(VIEW) == view
 
 
+def test_the_bare_address_keeps_its_position_and_focus_for_the_keyboard(page: Browser) -> None:
+    place = "document.querySelector('.resources > li') && JSON.stringify([scrollY, document.activeElement.id || document.activeElement.text])"
+    with Cluster(ports=free_ports(nodes=1)) as cluster:
+        cluster.apply("".join(definition(f"crm/{number:02}", "1/day") for number in range(40)))
+        page.open(f"http://{cluster.nodes[0].client}/")
+        type_into(page, "#filter", "cr")
+        page.evaluate("scrollTo(0, 300); window.isOld = true")
+        page.send("Page.reload")
+        assert json.loads(page.until(f"!window.isOld && {place}")) == [300, "filter"]
+        page.send("Input.insertText", text="m")
+        assert page.evaluate("document.activeElement.value") == "crm"
+
+        for search in ("", "crm"):
+            page.replace_page()
+            page.open(f"http://{cluster.nodes[0].client}/")
+            type_into(page, "#filter", search)
+            while page.evaluate("document.activeElement.text") != "crm/20":
+                page.press("Tab")
+            before = page.evaluate(place)
+            assert json.loads(before)[0] > 0
+            page.press("Enter", "\r")
+            until_text(page, ".heading", "crm/20")
+            page.evaluate("history.back()")
+            assert page.until(place) == before
+
+
 def test_pausing_again_shows_the_existing_pause_and_keeps_it_by_default(single: Cluster, page: Browser) -> None:
     define(single, "paused", "10/day", keys=["main"])
     single.command("resource", "pause", "paused", "--reason=contract ended")
@@ -161,6 +188,46 @@ def test_pausing_again_shows_the_existing_pause_and_keeps_it_by_default(single: 
     confirm(page)
     (key,) = stored(single, "paused").key_statuses
     assert key.pause.reason == "rotation" and key.pause.left.seconds > 6 * 86_400
+
+
+@pytest.mark.parametrize("action", ["pause", "resume"])
+def test_a_dialog_asks_again_if_a_pause_has_begun_since_it_opened(single: Cluster, page: Browser, action: str) -> None:
+    name = f"race/{action}"
+    define(single, name, "10/day")
+    single.command("resource", "pause", name, "--for=1h")
+    visit(page, single, name)
+    click(page, f".why [data-action={action}]")
+    until_text(page, "dialog[open]", "paused for")
+    single.command("resource", "pause", name)
+
+    click(page, "dialog[open] .yes")
+
+    until_text(page, "dialog[open] .refusal", "Nothing was changed")
+    until_text(page, "dialog[open] .existing", "paused until resumed")
+    assert stored(single, name).HasField("pause") and not stored(single, name).pause.HasField("left")
+    confirm(page)
+    assert stored(single, name).HasField("pause") == (action == "pause") and not stored(single, name).pause.HasField("left")
+
+
+def test_the_dialog_of_an_instance_names_its_own_pause_and_shortens_it_only_on_purpose(single: Cluster, page: Browser) -> None:
+    define(single, "tenants/*", "10/day")
+    single.command("resource", "pause", "tenants/acme", "--for=24h", "--reason=unpaid")
+    single.command("resource", "pause", "tenants/*", "--for=48h", "--reason=migration")
+    visit(page, single, "tenants/acme")
+    click(page, ".why [data-action=pause]")
+    until_text(page, "dialog[open] .existing", "(unpaid). A new pause replaces that one.")
+    until_text(page, "dialog[open]", "(migration). A pause from the vendor or from a template stays.")
+    page.evaluate("document.querySelector('#duration').value = '600s'")
+
+    click(page, "dialog[open] .yes")
+    until_text(page, "dialog[open] .refusal", "(unpaid), and the new pause would end sooner")
+    assert stored(single, "tenants/acme").own_pause.left.seconds > 23 * 3_600
+
+    click(page, "#shorten")
+    confirm(page)
+    instance = stored(single, "tenants/acme")
+    assert instance.own_pause.left.seconds <= 600 and instance.pause.reason == "migration"
+    forget_failed_requests(page)
 
 
 def test_the_dialog_of_a_key_begins_with_its_state(single: Cluster, page: Browser) -> None:
@@ -185,6 +252,79 @@ def test_a_request_that_waits_for_a_slot_is_not_called_full_speed(single: Cluste
     until_text(page, ".why", "New calls must wait")
     assert single.command("resource", "why", "busy")["sentences"][0].startswith("New calls must wait, because all 25 slots")
     waiting.cancel()
+
+
+def define_one_slot(cluster: Cluster, name: str) -> None:
+    """The slot stays taken for long after its lease."""
+    cluster.apply(f'resource = [{{ name = "{name}", limit = [{{ name = "calls", kind = "concurrency", slots = 1, quarantine = "30m" }}] }}]')
+
+
+def test_the_slot_of_a_timed_out_call_is_shown_and_freed_after_a_warning(single: Cluster, page: Browser) -> None:
+    define_one_slot(single, "slow")
+    single.command("release", acquire(single, "slow"), "--outcome=timeout")
+    visit(page, single, "slow")
+    until_text(page, ".why", "tollgate resource reset slow --limit calls")
+    until_text(page, ".limits", "1 held · 1 by calls that were given up")
+    until_text(page, "[data-key='Given up'] .legend", "unanswered 1")
+
+    click(page, "[data-action=reset]")
+    until_text(page, "dialog[open]", "only if you know that the vendor has finished them")
+    assert len(single.command("resource", "usage", "slow")["held"]) == 1
+    confirm(page)
+
+    page.until("!document.querySelector('[data-action=reset], [data-key=slots]')")
+    acquire(single, "slow")
+
+
+def test_an_expired_lease_has_its_end_and_no_release_and_a_late_release_raises_no_alert(single: Cluster, page: Browser) -> None:
+    define_one_slot(single, "crashed")
+    permit = acquire(single, "crashed", lease=1)
+    visit(page, single, "crashed")
+    until_text(page, "[data-key=slots]", "expired, free in")
+    page.until("document.querySelector('.why').textContent.includes('Recently, 1 lease')")
+    assert texts(page, "main [data-action]") == ["Pause …", "Resume …", "Reset calls …"]
+    assert "tollgate release" not in texts(page, ".why")[0]
+
+    # This is the dialog of a reader who pressed the button just before the lease expired.
+    button = json.dumps({"action": "release", "name": "crashed", "of": permit})
+    page.evaluate(f"void import('/dashboard/actions.js').then(actions => actions.perform(document.querySelector('dialog'), {button}))")
+    click(page, "dialog[open] .yes")
+
+    until_text(page, "dialog[open] .refusal", "has expired")
+    assert [leases["outlasted"] for leases in single.command("resource", "usage", "crashed")["expired_leases"]] == [0]
+    until_text(page, "[data-key='Given up'] .legend", "expired leases 1")
+    forget_failed_requests(page)
+
+
+@pytest.mark.parametrize("cause", ["unanswered", "expired"])
+def test_a_slot_of_a_call_that_was_given_up_is_not_called_full_speed(single: Cluster, page: Browser, cause: str) -> None:
+    define_one_slot(single, cause)
+    permit = acquire(single, cause, lease=1 if cause == "expired" else 600)
+    if cause == "unanswered":
+        single.command("release", permit, "--unanswered")
+    wait = r"New calls must wait \d+m"
+    visit(page, single)
+    page.until(f"/{wait}/.test(document.querySelector('.resources [data-key={cause}]')?.innerText)")
+    click(page, f".resources [data-key={cause}] a")
+    page.until(f"/{wait}/.test(document.querySelector('.why')?.innerText)")
+    assert re.match(wait, single.command("resource", "why", cause)["sentences"][0])
+
+
+def test_the_week_lists_all_consumers_by_their_use_with_dates(single: Cluster, page: Browser) -> None:
+    define(single, "shared", "1000/day")
+    by_use = ["zeta", "beta", "omega", "alpha", "kappa", "delta"]
+    for place, consumer in enumerate(by_use):
+        acquire(single, "shared", consumer, cost=60 - 10 * place)
+    panel = "[data-key='Quota used by']"
+    visit(page, single, "shared")
+    click(page, "[data-period=week]")
+    until_text(page, panel, "Show by day")
+
+    assert texts(page, f"{panel} .legend span") == by_use
+    assert texts(page, f"{panel} thead th") == ["Day", *by_use]
+    date = r"\w{3},? \d+ \w{3,4}"
+    assert re.fullmatch(rf"total since {date},? (at )?\d\d:\d\d \S+", texts(page, f"{panel} .period")[0])
+    assert all(re.match(date, label) for label in texts(page, f"{panel} :is(tbody th, .axis span:not(:last-child))"))
 
 
 def test_the_first_page_after_signing_in_has_the_alerts(closed: Cluster, page: Browser) -> None:

@@ -1,6 +1,6 @@
 // @ts-check
 // The user's choices are stored in the address, such as `#/resource/crm?period=week`, so that they survive a reload and
-// the Back button, and can be shared. The tab also remembers how far each address was scrolled.
+// the Back button, and can be shared. The tab also remembers how far each address was scrolled, and where its focus was.
 
 /** The address whose scroll position the page has. It is null while the page is empty or shows an error. @type {string | null} */
 let shown = null;
@@ -32,7 +32,7 @@ export function choice(name) {
  */
 export function choose(changes) {
   history.replaceState(history.state, "", address(resourceName(), choices(), changes));
-  shown &&= location.hash;
+  if (shown !== null) shown = location.hash;
 }
 
 /**
@@ -44,10 +44,10 @@ export function addressOf(name) {
   return address(name, left, { period: choice("period") });
 }
 
-/** Remembers the scroll position. Call it before the content goes away. */
+/** Remembers the scroll position and the focus. Call it before the content goes away. */
 export function savePosition() {
   if (shown === null) return;
-  sessionStorage.setItem(`position ${withoutPeriod(shown)}`, JSON.stringify([scrollY, list()?.scrollTop ?? 0]));
+  sessionStorage.setItem(`position ${withoutPeriod(shown)}`, JSON.stringify([scrollY, list()?.scrollTop ?? 0, pathTo(document.activeElement)]));
   shown = null;
 }
 
@@ -59,9 +59,32 @@ export function restorePosition() {
   // A link opens a resource at its top, where its status is.
   const returns = history.state === "visited" || resourceName() === "";
   history.replaceState("visited", "");
-  const [ofPage, ofList] = JSON.parse((returns && sessionStorage.getItem(`position ${withoutPeriod(shown)}`)) || "[0, 0]");
+  const [ofPage, ofList, focused] = JSON.parse((returns && sessionStorage.getItem(`position ${withoutPeriod(shown)}`)) || "[0, 0]");
   scrollTo(0, ofPage);
   list()?.scrollTo(0, ofList);
+  if (focused && document.activeElement?.matches("body, #page, #token")) restoreFocus(focused);
+}
+
+/**
+ * A selector that finds an element of the page again, even if rows have moved. It is null for an element outside the page.
+ * @param {Element | null} element
+ * @returns {string | null}
+ */
+function pathTo(element) {
+  if (!element?.parentElement) return null;
+  if (element.id === "page") return "#page";
+  const key = element.getAttribute("data-key");
+  const kind = `${element.localName}:not([data-key])`;
+  const place = [...element.parentElement.querySelectorAll(`:scope > ${kind}`)].indexOf(element) + 1;
+  const parent = pathTo(element.parentElement);
+  return parent && `${parent} > ${key === null ? `:nth-child(${place} of ${kind})` : `[data-key="${CSS.escape(key)}"]`}`;
+}
+
+/** @param {string} path */
+function restoreFocus(path) {
+  const element = document.querySelector(path);
+  if (element instanceof HTMLElement) element.focus({ preventScroll: true });
+  if (element instanceof HTMLInputElement) element.setSelectionRange(element.value.length, element.value.length);
 }
 
 /** The list of resources, which scrolls on its own. */

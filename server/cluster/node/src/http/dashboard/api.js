@@ -3,7 +3,7 @@
 const TOKEN = "tollgate-token";
 
 /** Longer than a node waits for a leader. After that, the page shows the error instead of old figures. */
-const READ_WITHIN_MS = 5_000;
+export const READ_WITHIN_MS = 5_000;
 
 const CHANGE_WITHIN_MS = 10_000;
 

@@ -1,4 +1,4 @@
-// What happened during the last hour, day or week, in four panels. Each has its figures as a table, too.
+// What happened during the last hour, day or week, in panels. Each has its figures as a table, too.
 
 import { choice } from "./address.js";
 import { readRecent } from "./api.js";
@@ -10,14 +10,20 @@ const EVERY_MS = 10_000;
 /** So many series have a colour; the rest is summed. */
 const COLOURS = 4;
 
+/** The history names this many consumers of a resource, and the legend and the table list them all. */
+const CONSUMERS = 12;
+
 /** A history that is mostly empty is cut to its last steps, but to no fewer than these. */
 const STEPS_MIN = 12;
 
 /** Rows of each table. */
 const ROWS = 12;
 
+const DATE = { weekday: "short", day: "numeric", month: "short" };
+
 const PERIODS = { hour: "Last hour", day: "Last day", week: "Last week" };
 const ERRORS = { throttled: "throttled by the vendor", client_errors: "client errors", server_errors: "server errors", timeouts: "timeouts" };
+const GIVEN_UP = { unanswered: "unanswered", expired_leases: "expired leases" };
 
 /** The overview counts the failed calls of this many seconds. */
 const FAILED_WITHIN_SECONDS = 300;
@@ -57,17 +63,23 @@ function draw(whole, name, page) {
   const all = [...withCurrentQueues(whole, page.resources), ...(whole.others ? [{ ...whole.others, name: OTHERS }] : [])];
   const answer = fitted(whole, all);
   const of = (field) => all.map((resource) => ({ name: resource.name, values: resource[field] }));
-  const errors = Object.entries(ERRORS).map(([field, kind]) => of(field).map(({ name: of, values }) => ({ name: name ? kind : of, values })));
-  const byResource = colours(of("calls"), Object.keys(ERRORS).flatMap(of), of("waiting"));
+  const byResource = colours(of("calls"), Object.keys(ERRORS).flatMap(of), of("waiting"), Object.keys(GIVEN_UP).flatMap(of));
+  // A resource's page has a series for each kind, and the first page for each resource.
+  const panelOfKinds = (title, kinds, note) => {
+    const series = Object.entries(kinds).flatMap(([field, kind]) => of(field).map(({ name: of, values }) => ({ name: name ? kind : of, values })));
+    return panel(title, answer, merged(series), name ? Object.values(kinds) : byResource, { palette: name ? "other" : "colour", note });
+  };
+  const hasGivenUp = Object.keys(GIVEN_UP).flatMap(of).some(({ values }) => values.length > 0);
   const uncharted = unchartedFailures(all, page, answer.step);
   const errorsNote = uncharted > 0 && `Not charted: ${number(uncharted)} of the failed calls. The chart lacks calls that fail inside a proxy.`;
   return el(
     "div",
     { class: "panels" },
     panel("Calls", answer, of("calls"), byResource),
-    panel("Vendor errors", answer, merged(errors.flat()), name ? Object.values(ERRORS) : byResource, { palette: name ? "other" : "colour", note: errorsNote }),
+    panelOfKinds("Vendor errors", ERRORS, errorsNote),
+    hasGivenUp && panelOfKinds("Given up", GIVEN_UP, "Unanswered calls, and leases that ended without a release."),
     panel("Waiting calls", answer, of("waiting"), byResource, { total: Math.max }),
-    panel("Quota used by", answer, consumers(all), colours(consumers(all)), { palette: "other", note: "The cost of calls through Tollgate, without tokens or outside use." }),
+    panel("Quota used by", answer, consumers(all), colours(consumers(all)), { palette: "other", listed: CONSUMERS, note: "The cost of calls through Tollgate, without tokens or outside use." }),
   );
 }
 
@@ -95,7 +107,7 @@ function unchartedFailures(all, { totals, resources: rows }, step) {
 
 /** The range of the charts: from the first step with data, in whole rows of their tables. */
 function fitted({ begins_at: beginsAt, step_seconds: step, steps }, resources) {
-  const series = resources.flatMap((resource) => [resource.calls, resource.waiting, ...Object.keys(ERRORS).map((field) => resource[field])]);
+  const series = resources.flatMap((resource) => [resource.calls, resource.waiting, ...Object.keys({ ...ERRORS, ...GIVEN_UP }).map((field) => resource[field])]);
   const first = Math.min(steps, ...series.filter((values) => values.some(Boolean)).map((values) => values.findIndex(Boolean)));
   const shown = Math.min(steps, Math.max(STEPS_MIN, ROWS * Math.ceil((steps - first) / ROWS)));
   return { begins: Date.parse(beginsAt) + (steps - shown) * step * 1000, step, steps: shown };
@@ -126,17 +138,19 @@ function consumers(resources) {
 const plus = (one, other) => (one.length ? one.map((value, place) => value + (other[place] ?? 0)) : other);
 const sum = (values) => values.reduce((total, value) => total + value, 0);
 
-/** The series that have a colour, and then the sum of the others. */
-function coloured(series, names, palette) {
+/** The series that have a colour or are among the `listed` heaviest, the heaviest first, and then the sum of the others. */
+function coloured(series, names, palette, total, listed) {
   const some = series.filter(({ values }) => values.length > 0);
-  const shown = names.flatMap((name, place) => some.filter((of) => of.name === name).map((of) => ({ ...of, colour: `${palette}-${place}` })));
-  const others = some.filter(({ name }) => !names.includes(name)).map(({ values }) => values).reduce(plus, []);
+  const ranked = some.filter(({ name }) => name !== OTHERS).sort((a, b) => total(...b.values) - total(...a.values));
+  const named = ranked.filter(({ name }, place) => names.includes(name) || place < listed);
+  const shown = named.map((of) => ({ ...of, colour: names.includes(of.name) ? `${palette}-${names.indexOf(of.name)}` : "rest" }));
+  const others = some.filter((of) => !named.includes(of)).map(({ values }) => values).reduce(plus, []);
   return others.length ? [...shown, { name: OTHERS, values: others, colour: "rest" }] : shown;
 }
 
 /** `total` says what several steps come to: their sum, or the most of them. */
-function panel(title, { begins, step, steps }, all, names, { total = (...values) => sum(values), palette = "colour", note = false } = {}) {
-  const series = coloured(all, names, palette).map((of) => ({ ...of, values: of.values.slice(-steps) }));
+function panel(title, { begins, step, steps }, all, names, { total = (...values) => sum(values), palette = "colour", listed = 0, note = false } = {}) {
+  const series = coloured(all, names, palette, total, listed).map((of) => ({ ...of, values: of.values.slice(-steps) }));
   const heights = Array.from({ length: steps }, (_, place) => sum(series.map(({ values }) => values[place])));
   const most = Math.max(...heights);
   const at = (place) => clock(new Date(begins + place * step * 1000), step);
@@ -148,7 +162,7 @@ function panel(title, { begins, step, steps }, all, names, { total = (...values)
     el("figcaption", {}, title, el("small", {}, most > 0 ? `up to ${number(most)} ${total === Math.max ? "at a time" : `in ${time(step)}`}` : !note && "none")),
     bars(series, most, steps, `${title}: ${series.map(({ name, values }) => `${name} ${number(total(...values))}`).join(", ") || "none"}`),
     el("div", { class: "axis", "aria-hidden": "true" }, el("span", {}, at(0)), el("span", {}, at(steps / 2)), el("span", {}, "now")),
-    series.length > 0 && el("p", { class: "hint period" }, `${total === Math.max ? "peak" : "total"} since ${at(0)}`),
+    series.length > 0 && el("p", { class: "hint period" }, `${total === Math.max ? "peak" : "total"} since ${clock(new Date(begins), step, { timeZoneName: "short" })}`),
     el("ul", { class: "legend", key: "legend" }, legend),
     note && el("p", { class: "hint note", key: "note" }, note),
     series.length > 0 && el("details", { key: "table" }, el("summary", {}, period === "week" ? "Show by day" : "Show as a table", el("span", { class: "unseen" }, `: ${title}`)), period === "week" && el("p", { class: "hint" }, `Local days, approximate: the history has steps of ${time(step)}. The first day and today are incomplete.`), rows(title, series, spans, total)),
@@ -179,7 +193,7 @@ function days(begins, step, steps) {
   const spans = [];
   for (let place = 0; place < steps; place++) {
     const moment = new Date(begins + (place + (place + 1 < steps ? 0.5 : 0)) * step * 1000);
-    const label = moment.toLocaleDateString("en-GB", { weekday: "short", day: "numeric" });
+    const label = moment.toLocaleDateString("en-GB", DATE);
     if (spans.at(-1)?.label !== label) spans.push({ label, from: place });
     spans.at(-1).to = place + 1;
   }
@@ -197,8 +211,7 @@ function rows(title, series, spans, total) {
   );
 }
 
-/** The time of day; for a week with the day. */
-function clock(date, step) {
-  const day = step > 3_600 ? { weekday: "short" } : {};
-  return date.toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", ...day });
+/** The time of day. A day and a week begin and end at the same time of day, so their times have a date. */
+function clock(date, step, options = {}) {
+  return date.toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", ...(step > 60 && DATE), ...options });
 }

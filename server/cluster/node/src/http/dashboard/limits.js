@@ -20,15 +20,16 @@ const CALENDAR = { midnight: "day", week: "week", month: "month" };
 /**
  * @param {Limit | undefined} defined It is missing if the definition has changed between two reads.
  * @param {Figures} figures
+ * @param {{scope_value: string}[]} givenUp The slots that calls hold which were given up.
  */
-export function limitCard(defined, { limit: name, counters, scope_values: values, shadow_calls: seen, shadow_excess: excess }) {
+export function limitCard(defined, { limit: name, counters, scope_values: values, shadow_calls: seen, shadow_excess: excess }, givenUp) {
   const about = [...(defined ? describe(defined) : []), seen > 0 && `would have held back ${number(excess)} of ${number(seen)} calls`];
   return el(
     "article",
     { key: name },
     el("h3", {}, name, defined && el("span", { class: "allowance" }, allowance(defined))),
     el("p", { class: "hint" }, about.filter(Boolean).join(" · ")),
-    counters.map((figures) => counter(figures, defined)),
+    counters.map((figures) => counter(figures, defined, givenUp.filter((slot) => slot.scope_value === figures.scope_value).length)),
     values > counters.length && el("p", { class: "hint" }, `${number(values - counters.length)} more not shown, with at least as much left`),
   );
 }
@@ -60,8 +61,9 @@ function describe({ kind, scope, operations, dimension, catch_all: catchesAll, s
 /**
  * @param {Counter} figures
  * @param {Limit | undefined} defined
+ * @param {number} givenUp
  */
-function counter(figures, defined) {
+function counter(figures, defined, givenUp) {
   const { scope_value: scopeValue, amount, used, available } = figures;
   const percent = (100 * used) / Math.max(1, amount);
   return el(
@@ -70,7 +72,7 @@ function counter(figures, defined) {
     el("span", {}, scopeValue),
     el("span", { class: "figures" }, el("strong", {}, number(available)), ` left of ${number(amount)}`),
     bar(used, amount, scopeValue || "all", percent >= 80),
-    el("span", { class: "hint" }, remarks(figures, defined).filter(Boolean).join(" · ") || "unused"),
+    el("span", { class: "hint" }, [...remarks(figures, defined), givenUp > 0 && `${number(givenUp)} by calls that were given up`].filter(Boolean).join(" · ") || "unused"),
   );
 }
 

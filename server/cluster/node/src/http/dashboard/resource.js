@@ -38,10 +38,10 @@ export async function resource(name) {
       { class: `why ${why.failing ? "stopped" : state}`, key: "why", "aria-label": "Status" },
       paragraphs.slice(0, why.leading),
       paragraphs.length > why.leading && el("details", { key: "details" }, el("summary", {}, "Details"), paragraphs.slice(why.leading)),
-      el("div", { class: "actions" }, button("pause", name, "Pause …"), button("resume", name, "Resume …")),
+      el("div", { class: "actions" }, button("pause", name, "Pause …"), button("resume", name, "Resume …"), resetButtons(name, definition, usage)),
     ),
     row && callTiles(row),
-    el("section", { key: "limits" }, el("h2", {}, isTemplate ? "Limits of a new instance" : "Limits"), el("div", { class: "limits" }, usage.limits.map((figures) => limitCard(definition.limits.find((of) => of.name === figures.limit), figures)))),
+    el("section", { key: "limits" }, el("h2", {}, isTemplate ? "Limits of a new instance" : "Limits"), el("div", { class: "limits" }, usage.limits.map((figures) => limitCard(definition.limits.find((of) => of.name === figures.limit), figures, givenUp(usage, figures.limit))))),
     definition.template ? el("p", { class: "none", key: "history" }, "The history sums all instances. See ", link(definition.template), ".") : panels,
     !isTemplate && backlogTables(page, link),
     usage.held.length > 0 && slots(name, definition, usage),
@@ -76,7 +76,7 @@ function slots(name, definition, { held, limits }) {
         lease(slot),
         slot.scope_value ? `${slot.limit} of ${slot.scope_value}` : slot.limit,
         slot.permit_id ? el("code", {}, slot.permit_id) : "(of another team)",
-        Boolean(slot.permit_id) && !isUnanswered(slot) && button("release", name, "Release …", slot.permit_id),
+        Boolean(slot.permit_id) && slot.lease_left_seconds > 0 && button("release", name, "Release …", slot.permit_id),
       ],
     }));
   const withSlots = limits.filter(({ limit }) => definition.limits.some((of) => of.name === limit && of.concurrency));
@@ -87,13 +87,23 @@ function slots(name, definition, { held, limits }) {
   return pagedTable("slots", caption, ["Holder", "Operation", "Held for", "Lease left", "Limit", "Permit", "Actions"], rows, note);
 }
 
-/** The permit of an unanswered call has ended, so it cannot be released. */
-function isUnanswered(slot) {
+/** A call was given up if it got no response, its worker is silent, or its lease has expired. */
+function isGivenUp(slot) {
   return typeof slot.free_in_seconds === "number";
 }
 
+/** The slots of a limit whose calls were given up. */
+function givenUp({ held }, limit) {
+  return held.filter((slot) => slot.limit === limit && isGivenUp(slot));
+}
+
+function resetButtons(name, { limits }, usage) {
+  const blocked = limits.filter((limit) => !limit.shadow && givenUp(usage, limit.name).length > 0);
+  return blocked.map((limit) => button("reset", name, `Reset ${limit.name} …`, limit.name));
+}
+
 function lease(slot) {
-  if (isUnanswered(slot)) return `unanswered, free in ${time(slot.free_in_seconds)}`;
+  if (isGivenUp(slot)) return `${slot.lease_expired ? "expired" : "unanswered"}, free in ${time(slot.free_in_seconds)}`;
   return slot.lease_left_seconds > 0 ? time(slot.lease_left_seconds) : "expired";
 }
 
