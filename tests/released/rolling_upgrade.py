@@ -145,6 +145,31 @@ def test_an_unchanged_file_applies_in_the_middle_of_the_upgrade(tmp_path: Path) 
         assert len(cluster.command("resource", "list")["resources"]) == len(presets)
 
 
+def test_pauses_and_spans_of_the_history_work_throughout_a_rolling_upgrade(tmp_path: Path) -> None:
+    def at(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [str(binary()), *arguments, f"--nodes={node.client}", f"--timeout={PATIENCE_S}s"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    with Cluster(tmp_path, program=Path(os.environ["TOLLGATE_RELEASED"])) as cluster:
+        cluster.apply(RESOURCES)
+        leader = cluster.leader()
+        first, last = (node for node in cluster.nodes if node is not leader)
+        upgraded: list[Node] = []
+        for next_node in first, leader, last:
+            upgrade(next_node)
+            upgraded.append(next_node)
+            for node in cluster.nodes:
+                assert at(node, "resource", "pause", "crm", "--for=24h").returncode == 0
+                term = cluster.leader().status()["term"]
+                is_guarded = node in upgraded and cluster.leader() in upgraded
+                shorter = at(node, "resource", "pause", "crm", "--for=1h")
+                if is_guarded and cluster.leader().status()["term"] == term:
+                    assert "already paused" in shorter.stderr
+                # A node that had applied a pause differently would stop.
+                assert "paused for 1m" in at(node, "resource", "pause", "crm", "--for=1m", "--replace").stdout
+            assert "in steps of 2h" in at(next_node, "history", "--from=2001-01-01").stdout
+
+
 def definition(program: Path, vendor: str, plan: str) -> str:
     """A resource with this preset and its required parameters, in TOML."""
     shown = json.loads(run(program, "preset", "show", f"{vendor}:{plan}", "--output=json"))
