@@ -303,6 +303,9 @@ def test_every_query_of_the_grafana_dashboard_finds_something(cluster, fleet):
 
     fleet.create("vendor/stricter", daily(1_000_000))
     fleet.create("vendor/proxied", daily(1_000_000))
+    fleet.create("vendor/hangs", slots(1))
+    unanswered = permit_pb2.ReleasePermitRequest(permit_id=fleet.acquire("vendor/hangs").granted.permit_id, unanswered=True)
+    fleet.node.permits.ReleasePermit(unanswered, timeout=30)
     worker = threading.Thread(target=work)
     with (
         vendor() as origin,

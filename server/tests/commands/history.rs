@@ -108,6 +108,10 @@ fn calls_that_were_given_up_are_in_the_history_and_the_metrics() {
     // The instances are summed under their template.
     let slots = r#"tollgate_given_up_slots{resource="test/*",limit="slots"}"#;
     eventually("each node shows 3 slots", || metric_values(&scrape_metrics(&cluster), slots) == [3.0; 3]);
+    for (outcome, calls) in [("unanswered", 2.0), ("lease_expired", 1.0)] {
+        let series = format!(r#"tollgate_given_up_calls_total{{resource="test/*",outcome="{outcome}"}}"#);
+        assert_eq!(metric_values(&scrape_metrics(&cluster), &series).iter().sum::<f64>(), calls);
+    }
 }
 
 #[test]

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use foldhash::{HashMap, HashMapExt};
 use tollgate_limiter::{
-    CallOutcome, CommandOutcome, CommandResult, Denial, FailureCause, Label, LimitName, Limiter, Nanos,
-    PermitId, ResourceName,
+    CallOutcome, CommandOutcome, CommandResult, Denial, FailureCause, GivenUp, Label, LimitName, Limiter,
+    Nanos, PermitId, ResourceName,
 };
 use tollgate_monitor::EndedVendorCall;
 use tollgate_replica::{call::WorkReport, replica::CallSubject};
@@ -34,6 +34,10 @@ const MAIN_RESOURCE: u32 = 0;
 /// Values of the `outcome` label of the `batch_records` metric.
 const DONE: &str = "done";
 const FAILED: &str = "failed";
+
+/// Values of the `outcome` label of the `given_up_calls` metric.
+const UNANSWERED: &str = "unanswered";
+const LEASE_EXPIRED: &str = "lease_expired";
 
 /// Caches the series of each resource: a lookup takes a lock and allocates a string.
 pub(super) struct Counts {
@@ -199,6 +203,16 @@ impl Counts {
         !is_first_report
     }
 
+    /// Counts a call that got no response, or whose lease ended without a release.
+    pub fn count_given_up(&mut self, resource: &ResourceName, how: GivenUp) {
+        let outcome = match how {
+            GivenUp::Unanswered => UNANSWERED,
+            GivenUp::LeaseExpired => LEASE_EXPIRED,
+        };
+        let (metrics, _) = self.counts_of(resource);
+        metrics.given_up_calls.add(ResourceOutcomeLabels::new(resource, outcome), 1);
+    }
+
     /// Counts the dead letters (tasks that failed permanently) and batch records that a client reports.
     pub fn count_work(&mut self, work: &WorkReport, limiter: &Limiter) {
         let resource = limiter.view().series_name(&work.resource);
@@ -267,6 +281,9 @@ impl Counts {
         }
         for outcome in [DONE, FAILED] {
             metrics.batch_records.remove(&ResourceOutcomeLabels::new(resource, outcome));
+        }
+        for outcome in [UNANSWERED, LEASE_EXPIRED] {
+            metrics.given_up_calls.remove(&ResourceOutcomeLabels::new(resource, outcome));
         }
         for consumer in counts.by_consumer.keys() {
             metrics.consumer_grants.remove(&ConsumerLabels::new(resource, consumer));

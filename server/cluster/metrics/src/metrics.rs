@@ -52,6 +52,8 @@ declare_metrics! {
         /// Vendor calls that failed because of the vendor, the network or the credential, by cause: an HTTP
         /// status, timeout or no_status.
         vendor_failures: Series<FailureLabels>,
+        /// Calls that were given up, by outcome: unanswered, or lease_expired if no release came.
+        given_up_calls: Series<ResourceOutcomeLabels>,
         /// Tasks that failed permanently, as reported to this node by clients.
         dead_letters: Series<ResourceLabels>,
         /// Records sent to vendors in batches, as reported to this node by clients, by outcome.

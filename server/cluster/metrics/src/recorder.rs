@@ -57,6 +57,11 @@ impl Observer for Recorder {
                     counts.count_call(call, limiter);
                 }
             }
+            Observation::CallsGivenUp(calls) => {
+                for (resource, how) in &calls {
+                    counts.count_given_up(limiter.view().series_name(resource), *how);
+                }
+            }
             Observation::PermitsGivenBack(permits) => _ = metrics.grants_undelivered.inc_by(permits),
             Observation::PermitsReturnedLate(permits) => _ = metrics.late_permits.inc_by(permits),
             Observation::WorkersSilent { permits } => _ = metrics.silent_permits.inc_by(permits),

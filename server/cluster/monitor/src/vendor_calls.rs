@@ -6,7 +6,7 @@
 use tollgate_history::ReleaseCache;
 use tollgate_limiter::{
     AdvertisedLimit, CallEventKind, CallOutcome, Command, CommandOutcome, CommandResult, Events,
-    FailureCause, Nanos, PermitId, ResourceName,
+    FailureCause, GivenUp, Nanos, PermitId, ResourceName,
 };
 
 use crate::Monitor;
@@ -35,6 +35,8 @@ pub struct EntryCalls {
     pub given_back: u64,
     /// The number of permits that clients have returned as too old to use.
     pub returned_late: u64,
+    /// The resources of the calls that were given up.
+    pub given_up: Vec<(ResourceName, GivenUp)>,
 }
 
 impl Monitor {
@@ -65,6 +67,9 @@ impl Monitor {
                 self.delays.record_late_permit(&event.resource, &event.labels.consumer, age);
                 calls.returned_late += 1;
             }
+        }
+        for change in &events.calls {
+            calls.given_up.extend(change.given_up.map(|how| (change.resource.clone(), how)));
         }
         for lease in &events.expired_leases {
             self.delays.record_expired_lease(lease);

@@ -4,7 +4,7 @@
 //! Monitoring also receives [`Progress`] on every tick, and can request
 //! [`Figures`](tollgate_monitor::Figures) at any time.
 
-use tollgate_limiter::{Limiter, Nanos, ResourceName, Totals};
+use tollgate_limiter::{GivenUp, Limiter, Nanos, ResourceName, Totals};
 use tollgate_monitor::EndedVendorCall;
 use tollgate_scheduler::UnknownOperation;
 
@@ -33,6 +33,8 @@ pub trait Observer: Send {
 pub enum Observation {
     /// This leader applied a log entry that reports the outcomes of these vendor calls.
     VendorCallsEnded(Vec<EndedVendorCall>),
+    /// This leader applied a log entry in which calls of these resources were given up.
+    CallsGivenUp(Vec<(ResourceName, GivenUp)>),
     /// This leader applied a log entry that gave back this number of undelivered permits.
     PermitsGivenBack(u64),
     /// This leader applied a log entry that returned this number of permits as too old to use.

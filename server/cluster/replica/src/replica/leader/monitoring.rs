@@ -70,13 +70,16 @@ impl<C> Leader<C> {
 /// Reports the vendor calls of the entry that was just applied. Only the node that proposed the entry does
 /// this, so that the metrics do not count the calls on every node.
 pub(super) fn report_vendor_calls<C>(node: &mut ReplicaState<C>, commands: &[Command], events: &Events) {
-    let EntryCalls { ended, given_back, returned_late } =
+    let EntryCalls { ended, given_back, returned_late, given_up } =
         node.monitor.record_entry(commands, events, &node.releases);
     if given_back > 0 {
         node.observe(Observation::PermitsGivenBack(given_back));
     }
     if returned_late > 0 {
         node.observe(Observation::PermitsReturnedLate(returned_late));
+    }
+    if !given_up.is_empty() {
+        node.observe(Observation::CallsGivenUp(given_up));
     }
     if !ended.is_empty() {
         node.observe(Observation::VendorCallsEnded(ended));
