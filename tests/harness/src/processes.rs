@@ -88,6 +88,11 @@ impl Processes {
         fs::write(self.sync_delay_file(id), delay.as_millis().to_string()).expect("a file of this test");
     }
 
+    /// Makes each sync of a node fail, until the next [`Processes::delay_syncs`].
+    pub fn fail_syncs(&self, id: u64) {
+        fs::write(self.sync_delay_file(id), "-1").expect("a file of this test");
+    }
+
     fn sync_delay_file(&self, id: u64) -> PathBuf {
         self.directory.path().join(format!("node-{id}.sync-delay"))
     }

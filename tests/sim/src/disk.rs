@@ -10,10 +10,13 @@
 //! A snapshot is written in the background and renamed when complete, so after a crash it is either complete
 //! or absent.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+};
 
 use tollgate_replica::{
-    fatal::Fatal,
+    fatal::{Fatal, StorageError},
     storage::{LogStore as _, Recovered, WriteBatch, journal::Journal},
 };
 
@@ -85,7 +88,7 @@ impl Disk {
                 self.durable.write_unsynced(batch);
             }
             self.durable.fail_sync();
-            return Err(Fatal::LogWrite("EIO".to_owned()));
+            return Err(StorageError::sync("log".as_ref(), io::Error::other("EIO")).into());
         }
         match &mut self.journal {
             Some(journal) => journal.write(&batches)?,
@@ -240,7 +243,7 @@ mod tests {
         disk.begin_sync();
         disk.write(batch(2));
         disk.fail_next_sync();
-        assert!(matches!(disk.end_sync(), Err(Fatal::LogWrite(_))));
+        assert!(matches!(disk.end_sync(), Err(Fatal::Storage(_))));
         assert_eq!(disk.store().load().entries.len(), 2, "the page cache must still show the lost writes");
         assert_eq!(recovered_entry_count(&mut disk), 0);
     }

@@ -120,7 +120,7 @@ impl Simulation {
                 self.event_queue.schedule(self.now + downtime, SimEvent::StartNode(id));
             }
             // `end_sync` schedules the restart.
-            Err(Fatal::LogWrite(_)) => self.coverage.hit("failed sync"),
+            Err(Fatal::Storage(_)) => self.coverage.hit("failed sync"),
             Err(Fatal::Removed(_)) => {
                 node.is_permanently_down = true;
                 self.coverage.hit("removed node ended");

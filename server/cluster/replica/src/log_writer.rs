@@ -43,8 +43,13 @@ pub fn start(
             let waiting: Vec<_> = std::iter::once(first).chain(batches.try_iter()).collect();
             let report = write_batches(&mut store, &waiting);
             let failed = matches!(report, Stored::Failed(_));
-            if reports.send(report).is_err() || failed {
+            if reports.send(report).is_err() {
                 return;
+            }
+            if failed {
+                // Discard further batches. A closed channel would stop the replica before it has read the
+                // report, which has the cause.
+                batches.iter().for_each(drop);
             }
         }
     })?;
@@ -72,6 +77,7 @@ mod tests {
     use tokio::sync::mpsc::unbounded_channel;
 
     use super::*;
+    use crate::fatal::StorageError;
 
     /// Writes until the disk fails, and notes every attempt.
     struct Failing {
@@ -83,7 +89,10 @@ mod tests {
         fn write(&mut self, batches: &[WriteBatch]) -> Result<(), Fatal> {
             let mut attempts = self.attempts.lock();
             attempts.push(batches.iter().map(|batch| batch.number).collect());
-            if attempts.len() > self.good_writes { Err(Fatal::LogWrite("EIO".to_owned())) } else { Ok(()) }
+            if attempts.len() > self.good_writes {
+                return Err(StorageError::sync("log".as_ref(), std::io::Error::other("EIO")).into());
+            }
+            Ok(())
         }
 
         fn bytes(&self) -> u64 {
@@ -104,9 +113,11 @@ mod tests {
         batches.send(batch(1)).unwrap();
         assert!(matches!(reported.blocking_recv(), Some(Stored::Log { number: 1, .. })));
         batches.send(batch(2)).unwrap();
-        assert!(matches!(reported.blocking_recv(), Some(Stored::Failed(Fatal::LogWrite(_)))));
+        assert!(matches!(reported.blocking_recv(), Some(Stored::Failed(Fatal::Storage(_)))));
+        // The replica may send more batches before it reads that report.
+        (3..10_000).for_each(|number| batches.send(batch(number)).unwrap());
+        drop(batches);
         thread.join().unwrap();
-        assert!(batches.send(batch(3)).is_err());
         assert_eq!(*attempts.lock(), [[1], [2]]);
     }
 

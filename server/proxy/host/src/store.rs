@@ -2,13 +2,15 @@
 
 use std::{
     ffi::OsStr,
-    fs,
+    fs::{self, File},
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
 use clap::builder::TypedValueParser;
 use tollgate_deferred::Callbacks;
 use tollgate_definitions::{input, pause::Pause, size::Size, text};
+use tollgate_runtime::{atomic_file::directory_of, ownership::ForeignFile};
 use tollgate_store::{Bounds, Key, Location, NewKeyFile, Settings, Store};
 use tollgate_vendors::route::Origin;
 
@@ -133,7 +135,8 @@ impl StoreFlags {
             .map(|file| Callbacks::new(&self.callback_prefixes, text::expand_home(file)));
         let callbacks =
             callbacks.transpose().map_err(|problem| format!("--callback-secret-file: {problem}"))?;
-        let (key, new_key_file) = self.read_or_create_key(&location)?;
+        let explain = |problem: String| with_owner(problem, &location);
+        let (key, new_key_file) = self.read_or_create_key(&location).map_err(explain)?;
         let settings = Settings {
             key,
             new_key_file,
@@ -150,7 +153,8 @@ impl StoreFlags {
             keep_dead_letters: self.keep_dead_letters.0,
             starts_paused: self.store_paused,
         };
-        let store = Store::open(settings).await.map_err(|error| format!("--store {location}: {error}"))?;
+        let store =
+            Store::open(settings).await.map_err(|error| explain(format!("--store {location}: {error}")))?;
         Ok(Some((store, callbacks)))
     }
 
@@ -183,6 +187,23 @@ impl StoreFlags {
             }
         };
         Ok((read_key("--store-key-file", &file)?, None))
+    }
+}
+
+/// Adds the remedy to a `problem` if another user keeps this one from a file of an SQLite store.
+fn with_owner(problem: String, location: &Location) -> String {
+    let Location::Sqlite(database) = location else { return problem };
+    let files = ["", ".key", ".lock", "-wal", "-shm"]
+        .map(|suffix| PathBuf::from(format!("{}{suffix}", database.display())));
+    let is_denied =
+        |path: &&Path| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let paths = files.iter().map(PathBuf::as_path).chain([directory_of(database)]);
+    match paths.filter(is_denied).find_map(ForeignFile::at) {
+        Some(foreign) => format!(
+            "{problem}; {foreign}: if that user has run this proxy, run `chown {}` on the store's files and their directory",
+            foreign.own_user
+        ),
+        None => problem,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests a cluster of real processes in which disks hang.
+//! Tests a cluster of real processes in which disks hang or fail.
 
 use std::time::Duration;
 
@@ -28,6 +28,30 @@ async fn a_leader_with_a_hung_disk_transfers_leadership_and_logs_the_reason() {
 
     assert_ne!(nodes.leader().await, old_leader);
     wait_for_log(&nodes, old_leader, "leadership is handed over, because the disk is slow").await;
+}
+
+#[tokio::test]
+async fn a_failed_fsync_stops_the_node_with_its_file_and_cause_and_a_restart_recovers_it() {
+    let mut nodes = Processes::start_with_slow_sync().await;
+    let client = nodes.client();
+    let failing = nodes.leader().await % 3 + 1;
+    nodes.fail_syncs(failing);
+    client.resources().create(unlimited_resource("vendor")).await.expect("the resource is created");
+    wait_for_log(&nodes, failing, ".raftlog cannot be synced: Input/output error").await;
+    let exit = async {
+        while nodes.is_running(failing) {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, exit).await.expect("the node exits");
+    let log = nodes.log(failing);
+    assert!(log.trim_end().ends_with("replace the node") && !log.contains("panicked"), "{log}");
+
+    // Only the restarted node can complete the quorum.
+    nodes.delay_syncs(failing, Duration::ZERO);
+    nodes.restart(failing);
+    nodes.kill(failing % 3 + 1);
+    let _permit = client.acquire("vendor").await.expect("a permit");
 }
 
 #[tokio::test]

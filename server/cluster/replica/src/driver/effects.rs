@@ -148,7 +148,7 @@ impl Effects {
     fn take_snapshot(&self, machine: Machine) -> Result<(), Fatal> {
         let is_late = self.snapshot_is_late.clone();
         let thread = snapshot::take(machine, self.snapshots.clone(), self.reports.clone(), is_late);
-        thread.map_err(|source| Fatal::SnapshotWrite { path: "(its thread)".into(), source })
+        thread.map_err(Fatal::NoThread)
     }
 }
 

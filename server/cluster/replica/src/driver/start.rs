@@ -61,8 +61,7 @@ pub fn start(
     // The log writer thread and the snapshot thread report their finished writes to the driver on this
     // channel.
     let (reports, stored) = mpsc::unbounded_channel();
-    let (batches, log_writer) =
-        log_writer::start(journal, reports.clone()).map_err(|e| Fatal::LogWrite(e.to_string()))?;
+    let (batches, log_writer) = log_writer::start(journal, reports.clone()).map_err(Fatal::NoThread)?;
     let planner = Planner::start().map_err(Fatal::NoThread)?;
     let disk =
         DiskWatch::start(data_dir.path().to_owned(), config.disk_reserve_bytes).map_err(Fatal::NoThread)?;

@@ -1,20 +1,16 @@
 //! Errors that make a data directory unusable.
 
-use std::{fmt, io, path::PathBuf};
+use std::{fmt, path::PathBuf};
 
+use super::StorageError;
 use crate::members::NodeId;
 
 /// The reason why a data directory cannot be used. Each message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// The directory or one of its files cannot be created, read or written.
-    #[error("data_dir {path}: {source}; choose a directory that this user can write", path = path.display())]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+    #[error("data_dir: {0}")]
+    Io(#[from] StorageError),
     /// Another process has locked the directory.
     #[error("data_dir {path} is in use by {holder}: stop that process, or choose another data_dir", path = path.display())]
     Locked {

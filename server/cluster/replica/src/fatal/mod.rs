@@ -1,22 +1,27 @@
 //! Fatal errors: the process stops, and the message says why and what to do.
 
 mod data_dir;
+mod storage;
 
 use std::{io, path::PathBuf};
 
-pub use self::data_dir::{DataDirError, LockHolder};
+pub use self::{
+    data_dir::{DataDirError, LockHolder},
+    storage::StorageError,
+};
 use crate::members::NodeId;
 
 /// An error that stops the process.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
-    /// A write or an fsync of the log failed. It is never retried: see [`crate::storage`].
-    #[error("the log cannot be written: {0}; this node stops; fix the disk and restart the node")]
-    LogWrite(String),
+    /// The system has failed an operation on the log or a snapshot. It is never retried: see
+    /// [`crate::storage`].
+    #[error(transparent)]
+    Storage(#[from] StorageError),
     /// A thread cannot be started.
     #[error("the system refuses to start a thread: {0}")]
     NoThread(io::Error),
-    /// The log cannot be read.
+    /// The contents of the log cannot be read.
     #[error("the log in {path} cannot be read: {reason}; if it cannot be restored, remove this member and add it under a new id", path = path.display())]
     LogRead {
         /// The log's directory.
@@ -48,15 +53,7 @@ pub enum Fatal {
         /// The decoding error.
         reason: String,
     },
-    /// A snapshot cannot be written.
-    #[error("snapshot {path} cannot be written: {source}", path = path.display())]
-    SnapshotWrite {
-        /// The snapshot file.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// A snapshot cannot be read.
+    /// A snapshot is missing or damaged.
     #[error("snapshot {path} is damaged: {reason}; if it cannot be restored, remove this member and add it under a new id", path = path.display())]
     SnapshotRead {
         /// The snapshot file.
@@ -109,6 +106,8 @@ pub enum Fatal {
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
     /// The log writer thread has exited.
-    #[error("the thread that writes the log is gone: an fsync failed; this node stops")]
+    #[error(
+        "the thread that writes the log has ended unexpectedly; report this as a bug, and start the node again"
+    )]
     LogWriterGone,
 }

@@ -18,7 +18,7 @@ use tollgate_runtime::atomic_file::{directory_of, is_temporary, sync_directory, 
 use crate::{
     discovery::Admission,
     entry::encode,
-    fatal::{DataDirError, LockHolder},
+    fatal::{DataDirError, LockHolder, StorageError},
     members::{Incarnation, Members, NodeId},
 };
 
@@ -144,7 +144,7 @@ impl DataDir {
                 minicbor::decode(&bytes).map_err(|e| DataDirError::Damaged { path, reason: e.to_string() })
             }
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(io_error(&path)(e)),
+            Err(e) => Err(StorageError::read(&path, e).into()),
         }
     }
 
@@ -152,7 +152,7 @@ impl DataDir {
     /// files. No node may run on the copy.
     pub(crate) fn copy(original: &Path, path: &Path) -> Result<DataDir, DataDirError> {
         let identity_path = original.join(IDENTITY);
-        let text = fs::read_to_string(&identity_path).map_err(io_error(&identity_path))?;
+        let text = fs::read_to_string(&identity_path).map_err(|e| StorageError::read(&identity_path, e))?;
         let identity = IdentityFile::parse(&text, original, &identity_path)?;
         create_private_dir(path).map_err(io_error(path))?;
         Ok(DataDir { path: path.into(), identity, _lock: lock(path)? })
@@ -241,7 +241,7 @@ fn load_or_create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<I
     let text = match fs::read_to_string(&identity_path) {
         Ok(text) => text,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return create_identity(path, cluster, node),
-        Err(e) => return Err(io_error(&identity_path)(e)),
+        Err(e) => return Err(StorageError::read(&identity_path, e).into()),
     };
     let found = IdentityFile::parse(&text, path, &identity_path)?;
     if found.node == NO_ID && !path.join(CONFIRMED).exists() {
@@ -284,7 +284,7 @@ fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
 }
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
-    move |source| DataDirError::Io { path: path.into(), source }
+    move |source| StorageError::write(path, source).into()
 }
 
 /// The identity as it is stored in the file.

@@ -6,20 +6,24 @@
 //! and the log then ends early. Two checks detect this: a second record of the log's length ([`CommitMark`]),
 //! and the leader's knowledge of what this node acknowledged ([`Fatal::LostEntries`]).
 
-use std::{path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use raft::eraftpb::{Entry, HardState};
-use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 use tollgate_runtime::{atomic_file::sync_directory, clock};
 
 use super::{
     LogFiles, LogStart, LogStore, Recovered, WriteBatch,
     commit_mark::CommitMark,
     data_dir::{DataDir, create_private_dir},
+    file_system::LogFileSystem,
     page_cache::sync_and_drop,
     snapshot_file::SnapshotFiles,
 };
-use crate::{entry::encode, fatal::Fatal};
+use crate::{
+    entry::encode,
+    fatal::{Fatal, StorageError},
+};
 
 /// The id of the only Raft group in raft-engine.
 const GROUP: u64 = 1;
@@ -35,6 +39,8 @@ const FILE_BYTES: u64 = 8 << 20;
 /// The log size at which obsolete files are deleted. Compacted entries can therefore occupy up to this much
 /// disk space.
 const PURGE_BYTES: u64 = 32 << 20;
+
+type Engine = raft_engine::Engine<LogFileSystem>;
 
 /// Tells raft-engine the type and the index of a log entry.
 struct RaftEntry;
@@ -65,7 +71,18 @@ impl EngineFiles {
         Fatal::LogRead { path: self.path(), reason: reason.to_string() }
     }
 
-    fn open_engine(&self) -> Result<Engine, Fatal> {
+    /// Converts the result of an engine's call that reads the log.
+    fn check<T>(&self, system: &LogFileSystem, result: raft_engine::Result<T>) -> Result<T, Fatal> {
+        system.check(result)?.map_err(|error| match error {
+            // raft-engine lists and locks the directory without `LogFileSystem`.
+            raft_engine::Error::Io(error) if error.raw_os_error().is_some() => {
+                StorageError::write(&self.path(), error).into()
+            }
+            error => self.unreadable(error),
+        })
+    }
+
+    fn open_engine(&self, system: &LogFileSystem) -> Result<Engine, Fatal> {
         let path = self.path();
         let config = Config {
             dir: path.to_str().ok_or_else(|| self.unreadable("its path is not UTF-8"))?.to_owned(),
@@ -77,9 +94,9 @@ impl EngineFiles {
             purge_threshold: ReadableSize(PURGE_BYTES),
             ..Config::default()
         };
-        let engine = Engine::open(config).map_err(|e| self.unreadable(e))?;
+        let engine = self.check(system, Engine::open_with_file_system(config, Arc::new(system.clone())))?;
         // raft-engine syncs its first files, but not their directory entries.
-        sync_directory(&path).map_err(|e| Fatal::LogWrite(e.to_string()))?;
+        sync_directory(&path).map_err(|e| StorageError::sync(&path, e))?;
         Ok(engine)
     }
 
@@ -90,14 +107,12 @@ impl EngineFiles {
         }
     }
 
-    fn load_entries(&self, engine: &Engine, log_start: &LogStart) -> Result<Vec<Entry>, Fatal> {
+    fn load_entries(engine: &Engine, log_start: &LogStart) -> raft_engine::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let Some(last) = engine.last_index(GROUP) else { return Ok(entries) };
         let first = log_start.compacted_index + 1;
         if first <= last {
-            engine
-                .fetch_entries_to::<RaftEntry>(GROUP, first, last + 1, None, &mut entries)
-                .map_err(|e| self.unreadable(e))?;
+            engine.fetch_entries_to::<RaftEntry>(GROUP, first, last + 1, None, &mut entries)?;
         }
         Ok(entries)
     }
@@ -122,20 +137,21 @@ impl LogFiles for EngineFiles {
 
     fn sync_and_drop_cache(&self) -> Result<(), Fatal> {
         let log = self.path();
-        create_private_dir(&log).map_err(|e| self.unreadable(e))?;
-        sync_and_drop(&log)
-            .and_then(|()| sync_and_drop(&self.data_dir.snapshots_path()))
-            // Sync the directory entries of the log, the snapshots and the identity files.
-            .and_then(|()| sync_directory(self.data_dir.path()))
-            .map_err(|e| Fatal::LogWrite(e.to_string()))
+        create_private_dir(&log).map_err(|e| StorageError::write(&log, e))?;
+        sync_and_drop(&log)?;
+        sync_and_drop(&self.data_dir.snapshots_path())?;
+        // Sync the directory entries of the log, the snapshots and the identity files.
+        let data_dir = self.data_dir.path();
+        Ok(sync_directory(data_dir).map_err(|e| StorageError::sync(data_dir, e))?)
     }
 
     fn open(&self) -> Result<(EngineStore, Recovered), Fatal> {
-        let engine = self.open_engine()?;
+        let system = LogFileSystem::default();
+        let engine = self.open_engine(&system)?;
         let hard_state: Option<HardState> =
             engine.get_message(GROUP, HARD_STATE).map_err(|e| self.unreadable(e))?;
         let log_start = self.load_log_start(&engine)?;
-        let entries = self.load_entries(&engine, &log_start)?;
+        let entries = self.check(&system, Self::load_entries(&engine, &log_start))?;
         let last_index = entries.last().map_or(log_start.compacted_index, |e| e.index);
         let commit_mark = CommitMark::new(self.path().join(COMMIT_MARK));
         self.check_log_length(last_index, &commit_mark)?;
@@ -147,7 +163,7 @@ impl LogFiles for EngineFiles {
         let recovered =
             Recovered { hard_state: hard_state.unwrap_or_default(), log_start, entries, snapshot };
         let snapshots = self.snapshots.clone();
-        Ok((EngineStore { engine, snapshots, commit_mark, last_index }, recovered))
+        Ok((EngineStore { engine, system, path: self.path(), snapshots, commit_mark, last_index }, recovered))
     }
 
     /// Whether the journal has ever been written to.
@@ -167,33 +183,38 @@ impl LogFiles for EngineFiles {
 /// A [`LogStore`] on the disk.
 pub struct EngineStore {
     engine: Engine,
+    system: LogFileSystem,
+    path: PathBuf,
     snapshots: SnapshotFiles,
     commit_mark: CommitMark,
     last_index: u64,
 }
 
 impl EngineStore {
-    /// Translates `batch` into raft-engine operations in `log_batch`. If the batch installs a snapshot, first
-    /// writes the snapshot's file.
-    fn stage(&mut self, batch: &WriteBatch, log_batch: &mut LogBatch) -> Result<(), Fatal> {
-        if let Some((log_start, snapshot)) = &batch.install {
-            self.snapshots.save(log_start.snapshot_index, snapshot)?;
+    /// Converts the result of an engine's call that changes the log.
+    fn check<T>(&self, result: raft_engine::Result<T>) -> Result<T, StorageError> {
+        self.system.check(result)?.map_err(|error| StorageError::write(&self.path, io::Error::other(error)))
+    }
+
+    /// Translates `batch` into raft-engine operations in `log_batch`.
+    fn stage(&mut self, batch: &WriteBatch, log_batch: &mut LogBatch) -> raft_engine::Result<()> {
+        if let Some((log_start, _)) = &batch.install {
             // Delete the whole old log, including entries after the snapshot's index, because a deposed
             // leader may have written those entries.
             let index = self.last_index.max(log_start.compacted_index) + 1;
             log_batch.add_command(GROUP, Command::Compact { index });
-            log_batch.put(GROUP, LOG_START.to_vec(), encode(log_start)).map_err(unwritable)?;
+            log_batch.put(GROUP, LOG_START.to_vec(), encode(log_start))?;
         }
         if let Some(last) = batch.entries.last() {
-            log_batch.add_entries::<RaftEntry>(GROUP, &batch.entries).map_err(unwritable)?;
+            log_batch.add_entries::<RaftEntry>(GROUP, &batch.entries)?;
             self.last_index = last.index;
         }
         if let Some(hard_state) = &batch.hard_state {
-            log_batch.put_message(GROUP, HARD_STATE.to_vec(), hard_state).map_err(unwritable)?;
+            log_batch.put_message(GROUP, HARD_STATE.to_vec(), hard_state)?;
         }
         if let Some(log_start) = &batch.compact {
             log_batch.add_command(GROUP, Command::Compact { index: log_start.compacted_index + 1 });
-            log_batch.put(GROUP, LOG_START.to_vec(), encode(log_start)).map_err(unwritable)?;
+            log_batch.put(GROUP, LOG_START.to_vec(), encode(log_start))?;
         }
         Ok(())
     }
@@ -203,10 +224,14 @@ impl LogStore for EngineStore {
     fn write(&mut self, batches: &[WriteBatch]) -> Result<(), Fatal> {
         let mut log_batch = LogBatch::default();
         for batch in batches {
-            self.stage(batch, &mut log_batch)?;
+            if let Some((log_start, snapshot)) = &batch.install {
+                self.snapshots.save(log_start.snapshot_index, snapshot)?;
+            }
+            let staged = self.stage(batch, &mut log_batch);
+            self.check(staged)?;
         }
         // Pass `true` to sync the write to disk.
-        self.engine.write(&mut log_batch, true).map_err(unwritable)?;
+        self.check(self.engine.write(&mut log_batch, true))?;
         if let Some(hard_state) = batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
             self.commit_mark.advance(hard_state.commit, clock::monotonic());
         }
@@ -215,7 +240,7 @@ impl LogStore for EngineStore {
             self.snapshots.remove_older_than(log_start.snapshot_index)?;
             // raft-engine returns the Raft groups that should compact their logs. Ignore that list: there is
             // only one group, and the replica compacts it when it reaches its size limit.
-            self.engine.purge_expired_files().map_err(unwritable)?;
+            self.check(self.engine.purge_expired_files())?;
         }
         Ok(())
     }
@@ -231,10 +256,6 @@ fn new_log_start(batch: &WriteBatch) -> Option<LogStart> {
         Some((log_start, _)) => Some(*log_start),
         None => batch.compact,
     }
-}
-
-fn unwritable(error: raft_engine::Error) -> Fatal {
-    Fatal::LogWrite(error.to_string())
 }
 
 #[cfg(test)]

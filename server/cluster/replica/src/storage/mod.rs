@@ -12,6 +12,7 @@
 pub mod commit_mark;
 pub mod data_dir;
 pub mod engine;
+mod file_system;
 pub mod journal;
 mod page_cache;
 pub mod snapshot_file;

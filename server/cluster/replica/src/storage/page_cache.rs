@@ -13,17 +13,22 @@ use std::{
 
 use tollgate_runtime::atomic_file::sync_directory;
 
+use crate::fatal::StorageError;
+
 /// Syncs a directory and all its files, and drops the files from the page cache.
-pub(super) fn sync_and_drop(directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_type()?.is_file() {
-            let file = File::open(entry.path())?;
-            file.sync_all()?;
-            drop_pages(&file)?;
+pub(super) fn sync_and_drop(directory: &Path) -> Result<(), StorageError> {
+    let unreadable = |error| StorageError::read(directory, error);
+    for entry in fs::read_dir(directory).map_err(unreadable)? {
+        let entry = entry.map_err(unreadable)?;
+        if entry.file_type().map_err(unreadable)?.is_file() {
+            let path = entry.path();
+            let file = File::open(&path).map_err(|error| StorageError::read(&path, error))?;
+            file.sync_all()
+                .and_then(|()| drop_pages(&file))
+                .map_err(|error| StorageError::sync(&path, error))?;
         }
     }
-    sync_directory(directory)
+    sync_directory(directory).map_err(|error| StorageError::sync(directory, error))
 }
 
 /// Drops a file from the page cache. Sync the file first, because only clean pages can be dropped.

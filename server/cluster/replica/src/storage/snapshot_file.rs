@@ -15,7 +15,7 @@ use crc32fast::Hasher;
 use minicbor::Encode;
 use tollgate_runtime::atomic_file::{is_temporary, write_private, write_private_with};
 
-use crate::fatal::Fatal;
+use crate::fatal::{Fatal, StorageError};
 
 use super::data_dir::create_private_dir;
 
@@ -66,7 +66,7 @@ impl SnapshotFiles {
     pub fn new(path: PathBuf) -> Result<SnapshotFiles, Fatal> {
         create_private_dir(&path)
             .and_then(|()| remove_interrupted(&path))
-            .map_err(|source| Fatal::SnapshotWrite { path: path.clone(), source })?;
+            .map_err(|source| StorageError::write(&path, source))?;
         Ok(SnapshotFiles { path })
     }
 
@@ -78,7 +78,7 @@ impl SnapshotFiles {
     /// Durably writes a snapshot that already has its header.
     pub fn save(&self, index: u64, sealed: &[u8]) -> Result<(), Fatal> {
         let path = self.path(index);
-        write_private(&path, sealed).map_err(|source| Fatal::SnapshotWrite { path, source })
+        write_private(&path, sealed).map_err(|source| StorageError::write(&path, source).into())
     }
 
     /// Encodes a state machine into a durable snapshot file, piece by piece. Each piece is synced before
@@ -100,14 +100,17 @@ impl SnapshotFiles {
             file.rewind()?;
             file.write_all(&header(crc))
         };
-        write_private_with(&path, write).map_err(|source| Fatal::SnapshotWrite { path, source })
+        write_private_with(&path, write).map_err(|source| StorageError::write(&path, source).into())
     }
 
     /// Reads and checks a snapshot.
     pub fn load(&self, index: u64) -> Result<Bytes, Fatal> {
         let path = self.path(index);
         let damaged = |reason| Fatal::SnapshotRead { path: path.clone(), reason };
-        let sealed = fs::read(&path).map_err(|e| damaged(e.to_string()))?;
+        let sealed = fs::read(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => damaged(error.to_string()),
+            _ => StorageError::read(&path, error).into(),
+        })?;
         unseal(&sealed).map_err(damaged)?;
         Ok(sealed.into())
     }
@@ -115,8 +118,7 @@ impl SnapshotFiles {
     /// Deletes the snapshots that are older than the snapshot at `index`. Newer snapshots stay, because the
     /// log may be about to refer to them.
     pub fn remove_older_than(&self, index: u64) -> Result<(), Fatal> {
-        self.remove_older(&self.path(index))
-            .map_err(|source| Fatal::SnapshotWrite { path: self.path.clone(), source })
+        self.remove_older(&self.path(index)).map_err(|source| StorageError::write(&self.path, source).into())
     }
 
     fn remove_older(&self, kept: &Path) -> io::Result<()> {
