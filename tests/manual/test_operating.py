@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from harness import eventually
 from harness.sandbox import ROOT, Sandbox, blocks, stop
 
 READY = "curl -sf http://127.0.0.1:7602/readyz"
@@ -123,7 +124,11 @@ def test_the_proxy_fails_closed_while_the_cluster_is_down(sandbox, node):
     command, *printed = session.removeprefix("$ ").splitlines()
     assert set(printed) <= set(sandbox.check(f"{command} --silent").splitlines())
     sandbox.check("curl -sf http://127.0.0.1:7682/livez")
-    assert sandbox.run("tollgate cluster status --check --timeout 1s").returncode == 4
+    assert sandbox.run("tollgate cluster status --check --timeout 3s").returncode == 4
+
+    # The proxy is healthy again without a further call.
+    sandbox.start("tollgate server", READY)
+    assert eventually(lambda: sandbox.run("curl -sf http://127.0.0.1:7682/healthz").returncode == 0)
 
 
 def test_served_metrics_have_the_types_and_labels_of_the_reference(sandbox, node):

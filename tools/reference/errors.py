@@ -43,6 +43,7 @@ def page() -> Iterator[str]:
         "The most frequent failure counts only if at least ten calls, and a quarter of all calls, failed in the last minute. "
         "If it is another error of the proxy that needs an operator, such as `STORE_FULL`, its code is the problem. "
         "A problem that comes from the last calls ends when the vendor serves a call, or after 5 minutes. "
+        "An outage of the cluster or the store is no problem once it has ended. "
         "An upstream also has the problem `NO_ACCESS_TOKEN` while its proxy cannot get an "
         "[OAuth access token](proxy/credentials.md#oauth)."
     )

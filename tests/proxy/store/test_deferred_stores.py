@@ -3,13 +3,15 @@
 import shutil
 import signal
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
 from deferring import Deferring
 from harness import Postgres, eventually
-from rig import ROOMY
+from rig import ROOMY, Rig
+from upstream import window
 
 
 def stop(proxy):
@@ -201,6 +203,37 @@ def test_an_outage_of_postgresql_loses_no_result_and_stops_no_direct_call(rig, p
         own.start()
         assert calls.ends(*ids) == ["succeeded"] * 2
         assert rig.vendor.paths() == ["/contacts", "/direct", "/contacts"]
+
+
+def test_an_outage_of_postgresql_is_blamed_on_the_store_and_only_while_it_lasts(rig: Rig, postgres: Postgres) -> None:
+    with Postgres("fsync=off", "ssl=off") as own:
+        calls = Deferring(rig, own.new_database())
+        proxy = calls.start()
+        assert calls.ends(calls.defer()) == ["succeeded"]
+        own.crash()
+        assert {calls.submit().status for _ in range(12)} == {503}
+        assert b"the store of deferred calls" in proxy.watch("/healthz").body
+
+        # No call follows that could show the recovery, and the refusals are still those of the last minute.
+        own.start()
+        assert eventually(lambda: "works again" in proxy.log.read_text())
+        assert eventually(lambda: proxy.watch("/healthz").status == 200, 30)
+
+
+def test_a_call_that_gets_its_permit_in_an_outage_of_postgresql_does_not_blame_the_cluster(rig: Rig, postgres: Postgres) -> None:
+    with Postgres("fsync=off", "ssl=off") as own:
+        calls = Deferring(rig, own.new_database())
+        proxy = calls.start(window("calls", 1, "2s"))
+        for n in range(30):
+            calls.defer(f"/{n}")
+        own.crash()
+        assert eventually(lambda: "the store has failed" in proxy.log.read_text())
+        time.sleep(8)  # The next call gets its permit, and gives up waiting for the store.
+        rig.cluster.command("resource", "pause", rig.resource, "--for", "10s")
+        own.start()
+        assert eventually(lambda: "works again" in proxy.log.read_text())
+        assert eventually(lambda: proxy.watch("/healthz").status == 200)
+        assert "the cluster has not yet confirmed" not in proxy.log.read_text()
 
 
 def test_lost_connections_to_postgresql_repeat_no_write(with_postgres, postgres):

@@ -8,7 +8,10 @@
 //! **Invariant:** after each connection to the database, a proxy compares the counts before it sends a call.
 //! While the cluster is down, this blocks only the sending of calls, which could get no permit then anyway.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use tokio::{
     sync::{Mutex, watch},
@@ -33,6 +36,8 @@ pub struct RestoreCheck {
     /// The [number](Store::connection_number) of the last connection whose database was compared.
     compared_connection: watch::Sender<u64>,
     last_report: Mutex<LastReport>,
+    /// Whether the cluster has not responded to the last request.
+    awaits_cluster: AtomicBool,
 }
 
 #[derive(Default)]
@@ -44,7 +49,12 @@ struct LastReport {
 
 impl RestoreCheck {
     pub fn new(store: Store) -> RestoreCheck {
-        RestoreCheck { store, compared_connection: watch::Sender::new(0), last_report: Mutex::default() }
+        RestoreCheck {
+            store,
+            compared_connection: watch::Sender::new(0),
+            last_report: Mutex::default(),
+            awaits_cluster: AtomicBool::new(false),
+        }
     }
 
     /// Waits until the database has been compared. If it is an older copy, its queues are paused by then.
@@ -52,10 +62,21 @@ impl RestoreCheck {
         let mut compared = self.compared_connection.subscribe();
         let is_current = |connection: &u64| *connection == self.store.connection_number();
         if timeout(WAIT_MAX, compared.wait_for(is_current)).await.is_err() {
-            let message = "the cluster has not yet confirmed that the store is no restored copy";
-            return Err(ProxyError::unavailable(Reason::ClusterUnavailable, message));
+            return Err(self.obstacle());
         }
         Ok(())
+    }
+
+    /// Blames the store or the cluster for a comparison that has not ended.
+    fn obstacle(&self) -> ProxyError {
+        if let Some(problem) = self.store.problem() {
+            store_error(problem)
+        } else if self.awaits_cluster.load(Relaxed) {
+            let message = "the cluster has not yet confirmed that the store is no restored copy";
+            ProxyError::unavailable(Reason::ClusterUnavailable, message)
+        } else {
+            ProxyError::unavailable(Reason::StoreUnavailable, "the store of deferred calls does not respond")
+        }
     }
 
     /// Compares the database after each new connection, and keeps the cluster's count up to date.
@@ -96,6 +117,9 @@ impl RestoreCheck {
         self.store.raise_attempt_count().await.map_err(store_error)?;
         self.report(proxy, &resource, &mut last).await?;
         self.compared_connection.send_replace(connection);
+        // Both have just stored a change.
+        proxy.resolve_failures(Reason::StoreUnavailable);
+        proxy.resolve_failures(Reason::ClusterUnavailable);
         Ok(())
     }
 
@@ -118,7 +142,9 @@ impl RestoreCheck {
             address: proxy.context.settings.name.clone(),
             lasts: None,
         };
+        self.awaits_cluster.store(true, Relaxed);
         let response = proxy.context.client.clone().with_deadline(DECISION_TIME).claim_refresh(claim).await;
+        self.awaits_cluster.store(response.as_ref().is_err_and(|error| error.is_temporary()), Relaxed);
         match &response {
             Ok(known) if known.is_spent => {
                 // Another proxy may just have reported a newer count, so the store reads its count again.

@@ -449,8 +449,13 @@ impl RetryPolicy<'_> {
         let next_permit_in = if error.reason == Reason::RateLimited { error.retry_after } else { None };
         let lasts = match next_permit_in {
             Some(wait) => wait.saturating_sub(RESUME_BEFORE_PERMIT).clamp(PAUSE_MIN, PAUSE_MAX),
-            // Asking the cluster costs the vendor nothing, so the queue notices soon when these causes end.
-            None if matches!(error.reason, Reason::Paused | Reason::ClusterUnavailable) => {
+            // Asking the cluster or the store costs the vendor nothing, so the queue notices soon when these
+            // causes end.
+            None if matches!(
+                error.reason,
+                Reason::Paused | Reason::ClusterUnavailable | Reason::StoreUnavailable
+            ) =>
+            {
                 self.pause_length().min(CLUSTER_PAUSE_MAX)
             }
             None => self.pause_length(),

@@ -41,6 +41,15 @@ impl Proxy {
         (is_healthy, text)
     }
 
+    /// Records that an outage of the cluster or the store has ended. The calls that failed in it with this
+    /// reason then make no upstream unhealthy, although no call may follow that could show the recovery.
+    pub fn resolve_failures(&self, reason: Reason) {
+        for upstream in self.upstreams().iter() {
+            upstream.last_failure.resolve(reason);
+            upstream.counts.recent.resolve(reason);
+        }
+    }
+
     /// Updates the gauge metrics to their current values. Call it before each Prometheus scrape.
     pub fn update_metrics(&self) {
         let upstreams = self.upstreams();

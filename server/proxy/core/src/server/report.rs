@@ -39,12 +39,14 @@ const FAILING_TENANTS_MAX: usize = 500;
 pub struct ReportState {
     /// When the proxy last reported its status to the cluster.
     last_sent_at: Instant,
+    /// Whether that report has failed.
+    has_failed: bool,
     is_shutting_down: bool,
 }
 
 impl Default for ReportState {
     fn default() -> ReportState {
-        ReportState { last_sent_at: Instant::now(), is_shutting_down: false }
+        ReportState { last_sent_at: Instant::now(), has_failed: false, is_shutting_down: false }
     }
 }
 
@@ -144,7 +146,14 @@ impl Proxy {
             upstreams,
             stays: !reporting.is_shutting_down,
         };
-        match self.context.client.clone().with_deadline(REFRESH_EVERY).report_proxy(report).await {
+        let response = self.context.client.clone().with_deadline(REFRESH_EVERY).report_proxy(report).await;
+        // Only a report that succeeds after a failure shows a recovery. A cluster that is overloaded, or
+        // whose disks are full, takes reports while it refuses permits.
+        if reporting.has_failed && response.is_ok() {
+            self.resolve_failures(Reason::ClusterUnavailable);
+        }
+        reporting.has_failed = response.is_err();
+        match response {
             Ok(response) => self.extension.follow_response(response),
             Err(error) => debug!(%error, "could not report the proxy's status to the cluster"),
         }

@@ -37,7 +37,7 @@ use crate::{
         sharing::{Entry, KeyForm, KeyScope},
     },
     credential::instance_of,
-    parts::{body::Buffered, proxy_error::ProxyError},
+    parts::{body::Buffered, proxy_error::ProxyError, reason::Reason},
     phase::{
         relay::{self, HasLinks},
         send::{Exchange, ResultToShare},
@@ -86,7 +86,7 @@ pub async fn prepare_entry(call: &mut Call) -> Result<String, ProxyError> {
         call.wait.unless_shutdown(sleep(time)).await?;
         validity = call.wait.unless_shutdown(cluster_client(call).check_cache(request.clone())).await??;
     }
-    call.upstream.last_failure.cluster_answered();
+    call.upstream.last_failure.resolve(Reason::ClusterUnavailable);
     let generation = validity.oldest_valid_version.to_string();
     if blocked_for(validity).is_none() {
         // `alias_version` matters only for writes. Permit requests with the same `coalesce_key` share one

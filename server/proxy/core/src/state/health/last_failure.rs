@@ -95,10 +95,10 @@ impl LastFailure {
         }
     }
 
-    /// Clears a `CLUSTER_UNAVAILABLE` failure, because the cluster has responded to a cache check.
-    pub fn cluster_answered(&self) {
+    /// Clears the failure if it has this reason, because its cause has ended.
+    pub fn resolve(&self, reason: Reason) {
         let mut state = self.0.lock();
-        let cleared = state.last.take_if(|(_, last)| last.reason == Reason::ClusterUnavailable).is_some();
+        let cleared = state.last.take_if(|(_, last)| last.reason == reason).is_some();
         if cleared {
             state.in_a_row = 0;
         }
@@ -156,14 +156,14 @@ mod tests {
         assert!(!is_failing_after(Reason::RateLimited));
         assert!(!is_failing_after(Reason::TooManyScopeValues));
         assert!(is_failing_after(Reason::ClusterUnavailable));
-        failure.cluster_answered();
+        failure.resolve(Reason::ClusterUnavailable);
         assert!(failure.current().is_none());
 
         // The vendor must fail three times in a row, and only its own response clears that.
         assert!(!is_failing_after(Reason::VendorTimeout));
         assert!(!is_failing_after(Reason::VendorFailed));
         assert!(is_failing_after(Reason::VendorTimeout));
-        failure.cluster_answered();
+        failure.resolve(Reason::ClusterUnavailable);
         assert!(failure.current().is_some());
         failure.vendor_answered("a", StatusCode::NOT_FOUND, Cause::Call);
         assert!(failure.current().is_none());

@@ -2,7 +2,7 @@
 //! to the cluster.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -49,6 +49,8 @@ pub struct RecentCalls {
     calls: AtomicU64,
     cached: AtomicU64,
     failures: Mutex<BTreeMap<FailureClass, u64>>,
+    /// The [`Period::resolved`] of the current period.
+    resolved: Mutex<BTreeSet<Reason>>,
     /// The counts of recent reporting periods, oldest first. A period is the time between two status reports
     /// to the cluster.
     periods: Mutex<VecDeque<Period>>,
@@ -60,6 +62,9 @@ struct Period {
     end: BootInstant,
     calls: u64,
     failures: BTreeMap<FailureClass, u64>,
+    /// The problems whose cause has ended since. Their failures stay in the figures, but are no sign of ill
+    /// health.
+    resolved: BTreeSet<Reason>,
 }
 
 impl FailureClass {
@@ -126,26 +131,36 @@ impl RecentCalls {
             self.awaits_success.store(true, Relaxed);
         }
         let mut periods = self.periods.lock();
+        let resolved = std::mem::take(&mut *self.resolved.lock());
         periods.retain(|period| period.end.elapsed() < WINDOW);
-        periods.push_back(Period { end: BootInstant::now(), calls, failures });
+        periods.push_back(Period { end: BootInstant::now(), calls, failures, resolved });
         // The two counters are not read in one step, so they may disagree.
         (calls, cached.min(calls))
     }
 
+    /// Records that the cause of the failures with this reason has ended.
+    pub fn resolve(&self, reason: Reason) {
+        let mut periods = self.periods.lock();
+        self.resolved.lock().insert(reason);
+        for period in periods.iter_mut() {
+            period.resolved.insert(reason);
+        }
+    }
+
     /// The number of recent failures for each label, such as `503` or `hung_up`.
     pub fn failures(&self) -> BTreeMap<String, u64> {
-        let (_calls, mut failures) = self.totals();
         // The screens show these jobs as waiting.
-        failures
-            .retain(|failure, _| !matches!(failure, FailureClass::Refused { cause: Reason::JobInLine, .. }));
+        let (_calls, failures) = self
+            .totals(|_, failure| !matches!(failure, FailureClass::Refused { cause: Reason::JobInLine, .. }));
         by_label(failures.into_iter()).into_iter().take(CAUSES_MAX).collect()
     }
 
     /// If enough recent calls have failed to make the upstream unhealthy, returns an error that names the
     /// most frequent cause.
     pub fn problem(&self) -> Option<ProxyError> {
-        let (calls, mut failures) = self.totals();
-        failures.retain(|failure, _| failure.problem().is_some());
+        let (calls, failures) = self.totals(|period, failure| {
+            failure.problem().is_some_and(|reason| !period.resolved.contains(&reason))
+        });
         let failed: u64 = failures.values().sum();
         let (most_frequent, _) = failures.iter().max_by_key(|(_, count)| **count)?;
         if failed < FAILING_MIN || failed * FAILING_ONE_IN < calls {
@@ -170,13 +185,13 @@ impl RecentCalls {
         self.awaits_success.load(Relaxed)
     }
 
-    /// Sums the calls and the failures of all recent periods.
-    fn totals(&self) -> (u64, BTreeMap<FailureClass, u64>) {
+    /// Sums the calls of all recent periods, and the failures that `counts` selects.
+    fn totals(&self, counts: impl Fn(&Period, FailureClass) -> bool) -> (u64, BTreeMap<FailureClass, u64>) {
         let mut calls = 0;
         let mut failures = BTreeMap::new();
         for period in self.periods.lock().iter() {
             calls += period.calls;
-            for (failure, count) in &period.failures {
+            for (failure, count) in period.failures.iter().filter(|(failure, _)| counts(period, **failure)) {
                 *failures.entry(*failure).or_default() += count;
             }
         }
@@ -197,6 +212,33 @@ mod tests {
     use super::*;
 
     const UNCACHED: bool = false;
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_whose_cause_has_ended_stay_in_the_figures_but_are_no_problem() {
+        let recent = RecentCalls::default();
+        let reason = Reason::StoreUnavailable;
+        let fail = || {
+            for _ in 0..FAILING_MIN {
+                recent.count(UNCACHED);
+                let status = StatusCode::SERVICE_UNAVAILABLE;
+                recent.count_failure(FailureClass::Refused { status, reason, cause: reason });
+            }
+        };
+        fail();
+        recent.end_period();
+        fail();
+        recent.resolve(Reason::ClusterUnavailable);
+        assert!(recent.problem().is_some());
+
+        recent.resolve(reason);
+        recent.end_period();
+        assert!(recent.problem().is_none());
+        assert_eq!(recent.failures()["503"], 2 * FAILING_MIN);
+
+        fail();
+        recent.end_period();
+        assert!(recent.problem().is_some(), "a new outage counts");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn repeated_refusals_make_an_upstream_unhealthy_unless_a_budget_caused_them() {
