@@ -37,7 +37,8 @@ pub struct Args {
     #[arg(long, requires = "path")]
     method: Option<String>,
 
-    /// The cost of the call on limits without a dimension [default: the operation's cost].
+    /// The cost of the call on limits without a dimension. A call takes one slot, whatever its cost [default:
+    /// the operation's cost].
     #[arg(long, allow_negative_numbers = true)]
     cost: Option<u64>,
 
