@@ -293,6 +293,14 @@ groups:
         annotations:
           summary: "the proxy {{ $labels.instance }} still uses its previous configuration; its log says why"
 
+      - alert: TollgateRenewalIsRefused
+        expr: tollgate_certificate_renewal_refused == 1
+        for: 1m
+        labels: { severity: look }
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} keeps its certificate for {{ $labels.port }}, but a restart would load the new files, which callers would refuse"
+          runbook: "docs/operating/security.md: Certificates"
+
       - alert: TollgateAuthorityEndsSoon
         expr: (tollgate_authority_ends_at_seconds or tollgate_proxy_authority_ends_at_seconds) - time() < 30 * 86400
         for: 5m

@@ -88,6 +88,9 @@ pub struct Expiring {
     /// When the first of the node's certificate authorities ends, if it is time to replace it.
     #[prost(int64, optional, tag = "3")]
     pub authority_ends_at: ::core::option::Option<i64>,
+    /// Whether a port keeps its certificate, because callers would refuse the changed one.
+    #[prost(bool, tag = "4")]
+    pub refuses_renewal: bool,
 }
 /// A reading of a process's monotonic clock. Other processes only echo it back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -69,6 +69,42 @@ fn three_nodes_start_from_the_files_of_init_and_require_tokens() {
 }
 
 #[test]
+fn a_renewal_by_another_authority_locks_no_client_out_and_raises_an_alert_until_it_is_corrected() {
+    let directory = TempDir::new().unwrap();
+    let path = |file: &str| directory.path().join(file);
+    let port = free_base_port();
+    let init = |dir: &str| {
+        assert!(run(directory.path(), &format!("init 127.0.0.1:{port} --dir {dir}")).status.success());
+    };
+    init("secrets");
+    init("elsewhere");
+    let mut server =
+        command(directory.path(), &format!("server --config secrets/127.0.0.1-{port}/tollgate.toml"));
+    let _node = Process::start(server.stderr(fs::File::create(path("log")).unwrap())).unwrap();
+    // Each command opens a new connection. `None` if it fails.
+    let has_alert = || {
+        let mut alerts = command(directory.path(), &format!("alerts --nodes https://127.0.0.1:{port}"));
+        alerts.env("TOLLGATE_CA", "secrets/ca.pem").env("TOLLGATE_TOKEN_FILE", "secrets/administrator.token");
+        let output = alerts.output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        (output.status.success() && !text.contains("critical")).then(|| text.contains("A restart would load"))
+    };
+    eventually("the node is ready", || has_alert() == Some(false));
+
+    for file in ["node.pem", "node.key"] {
+        let [from, to] = ["elsewhere", "secrets"].map(|dir| path(&format!("{dir}/127.0.0.1-{port}/{file}")));
+        fs::copy(from, to).unwrap();
+    }
+    eventually("all three ports keep their certificates", || {
+        fs::read_to_string(path("log")).unwrap().matches("a restart would load the new files").count() == 3
+    });
+    eventually("a client sees the alert", || has_alert() == Some(true));
+
+    init("secrets");
+    eventually("the alert ends", || has_alert() == Some(false));
+}
+
+#[test]
 fn each_machine_gets_a_protected_configuration_and_private_files_without_the_key_of_the_authority() {
     let directory = TempDir::new().unwrap();
     assert!(
@@ -142,6 +178,28 @@ fn a_second_init_writes_nothing_that_the_first_nodes_would_refuse() {
     refused("cert authority --dir secrets", "ca.key already exists");
     assert_eq!(fs::read(path("a/node.pem")).unwrap(), certificate);
     assert!(!path("b").exists());
+}
+
+#[test]
+fn refounding_changes_only_the_name_of_the_cluster_and_the_certificates() {
+    let directory = TempDir::new().unwrap();
+    let path = |file: &str| directory.path().join("secrets").join(file);
+    let read = |file: &str| fs::read_to_string(path(file)).unwrap();
+    assert!(run(directory.path(), "init a").status.success());
+    fs::write(path("a/tollgate.toml"), read("a/tollgate.toml") + "# edited\n").unwrap();
+    let config = read("a/tollgate.toml");
+    let kept = ["ca.pem", "administrator.token"].map(read);
+
+    assert_fails(&run(directory.path(), "init a --cluster second"), EXIT_CONFLICT, &["--refound"]);
+    assert_fails(&run(directory.path(), "init a --refound"), EXIT_INVALID_INPUT, &["--cluster"]);
+    assert!(run(directory.path(), "init a --cluster second --refound").status.success());
+    assert_eq!(read("a/tollgate.toml"), config.replace(r#"name = "tollgate""#, r#"name = "second""#));
+    assert_eq!(names_of(&read("a/node.pem")).unwrap()[0], "*.second.tollgate");
+    assert_eq!(["ca.pem", "administrator.token"].map(read), kept);
+
+    // The old machines may all be lost.
+    assert!(run(directory.path(), "init b --cluster third --refound").status.success());
+    assert!(run(directory.path(), "init b --cluster third").status.success());
 }
 
 #[test]

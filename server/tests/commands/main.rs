@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod audit;
+mod authorities;
 mod backup;
 mod bench;
 mod bootstrap;
@@ -19,6 +20,7 @@ mod large_files;
 mod members;
 mod metrics;
 mod overview;
+mod ownership;
 mod paused_operations;
 mod pausing;
 mod permits;

@@ -61,6 +61,7 @@ impl ExpiryWatch {
         Expiring {
             certificate_ends_at: seen.certificates.first_due(Role::Own).map(|end| end.0),
             authority_ends_at: seen.certificates.first_due(Role::Authority).map(|end| end.0),
+            refuses_renewal: seen.certificates.refuses_renewal(),
             tokens_used_at: seen.tokens_used_at.clone().into_iter().collect(),
         }
     }

@@ -101,6 +101,11 @@ fn register_net_metrics(registry: &mut Registry) -> TlsMetrics {
         tls.reloads.clone(),
     );
     registry.register(
+        "certificate_renewal_refused",
+        "1 while the port keeps its certificate, because callers would refuse the changed one, otherwise 0",
+        tls.certificates.renewal_refused.clone(),
+    );
+    registry.register(
         "tls_handshakes_failed",
         "Failed TLS handshakes, by port",
         tls.handshakes_failed.clone(),

@@ -27,7 +27,8 @@ pub(super) const CERTIFICATE_DAYS: u32 = 365;
 pub struct Args {
     #[command(subcommand)]
     what: CertCommand,
-    /// The directory to read and write the files in.
+    /// The directory to write the files in. It has the authority, in ca.pem and ca.key, which can be your
+    /// own.
     #[arg(long, global = true, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// How many days the certificate is valid [default: 365, for the authority 3650].
@@ -152,8 +153,7 @@ pub(super) fn node_certificate(
         None => peer::wildcard_node_name(cluster),
     };
     let names = std::iter::once(name).chain(hosts).collect();
-    let issued = read_authority(dir)?.issue(names, Usage::Node, Validity::days(clock::wall(), days));
-    issued.map_err(|error| Failure::with_code(Code::Usage, format!("a host is not valid: {error}")))
+    issue(dir, names, Usage::Node, days)
 }
 
 /// Issues a proxy's certificate, signed by the authority in `dir`.
@@ -163,10 +163,7 @@ fn issue_to_proxy(dir: &Path, hosts: Vec<String>, days: u32) -> Result<String, F
     if let Some(host) = hosts.iter().find(|host| is_of_node(&host.to_ascii_lowercase())) {
         return Err(Failure::with_code(Code::Usage, format!("--host: `{host}` is the name of a node")));
     }
-    let issued = read_authority(dir)?
-        .issue(hosts, Usage::Server, Validity::days(clock::wall(), days))
-        .map_err(|error| Failure::new(error.to_string()))?;
-    write_key_and_certificate(dir, "proxy", &issued)
+    write_key_and_certificate(dir, "proxy", &issue(dir, hosts, Usage::Server, days)?)
 }
 
 /// Issues a client's certificate, signed by the authority in `dir`.
@@ -179,10 +176,22 @@ fn issue_to_client(dir: &Path, name: &str, days: u32) -> Result<String, Failure>
         let problem = "a client cannot be named `ca`, because its files would replace those of the authority";
         return Err(Failure::with_code(Code::Usage, problem));
     }
-    let issued = read_authority(dir)?
-        .issue(vec![name.to_owned()], Usage::Client, Validity::days(clock::wall(), days))
-        .map_err(|error| Failure::new(error.to_string()))?;
-    write_key_and_certificate(dir, name, &issued)
+    write_key_and_certificate(dir, name, &issue(dir, vec![name.to_owned()], Usage::Client, days)?)
+}
+
+/// Issues a certificate with the authority in `dir`. Fails unless that authority verifies it.
+fn issue(dir: &Path, names: Vec<String>, usage: Usage, days: u32) -> Result<Issued, Failure> {
+    let authority = read_authority(dir)?;
+    let now = clock::wall();
+    let issued = authority
+        .issue(names, usage, Validity::days(now, days))
+        .map_err(|error| Failure::with_code(Code::Usage, format!("a name is not valid: {error}")))?;
+    authority.verify(&issued, usage, now).map_err(|problem| {
+        let file = dir.join("ca.pem");
+        Failure::new(format!("{} would not verify the new certificate: {problem}", file.display()))
+            .advise("Put an authority that may sign it first into that file, and its key into ca.key.")
+    })?;
+    Ok(issued)
 }
 
 /// Warns if a certificate that is valid for `days` from now expires after the authority in `dir`. Allows one
@@ -197,15 +206,25 @@ pub(super) fn warn_if_outlives_authority(dir: &Path, days: u32) -> Result<(), Fa
 }
 
 fn read_authority(dir: &Path) -> Result<Authority, Failure> {
-    let read = |file: &str| {
-        let path = dir.join(file);
-        fs::read_to_string(&path).map_err(|error| {
-            Failure::new(format!("{}: {error}", path.display()))
-                .advise("Create one with `tollgate cert authority`, or pass its directory with --dir.")
+    let [certificate_file, key_file] = ["ca.pem", "ca.key"].map(|name| dir.join(name));
+    let read = |file: &Path| {
+        fs::read_to_string(file).map_err(|error| {
+            let failure = Failure::new(format!("{}: {error}", file.display()));
+            match (certificate_file.exists(), key_file.exists()) {
+                (false, false) => {
+                    failure.advise("Create one with `tollgate cert authority`, or pass its directory with --dir.")
+                }
+                (true, false) => failure.advise(
+                    "Signing needs the key of the authority in ca.pem. Copy ca.key back from where you keep it, \
+                     and repeat this command.",
+                ),
+                (false, true) => failure.advise("Copy ca.pem back from a node or a client."),
+                (true, true) => failure,
+            }
         })
     };
-    let problem = |error| Failure::new(format!("{}: {error}", dir.join("ca.pem").display()));
-    Authority::read(read("ca.pem")?, &read("ca.key")?).map_err(problem)
+    let problem = |error| Failure::new(format!("{}: {error}", certificate_file.display()));
+    Authority::read(read(&certificate_file)?, &read(&key_file)?).map_err(problem)
 }
 
 /// Writes the key (mode 0600) and then the certificate, each atomically. A node that reloads between the two

@@ -335,7 +335,7 @@ fn start_tls(
     tasks: &mut Vec<AbortOnDropHandle<()>>,
 ) -> Result<Option<Arc<LiveTls>>, String> {
     let Some(settings) = settings else { return Ok(None) };
-    let (tls, task) = LiveTls::start(port, settings, Callers::Clients, metrics)
+    let (tls, task) = LiveTls::start(port, settings, Callers::Clients, None, metrics)
         .map_err(|error| format!("{flag}: {error}"))?;
     tasks.push(task);
     Ok(Some(tls))

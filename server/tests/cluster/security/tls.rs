@@ -73,7 +73,7 @@ impl TlsPort {
             ..settings
         };
         let metrics = TlsMetrics::default();
-        let (live, watch) = LiveTls::start("clients", settings, callers, &metrics).unwrap();
+        let (live, watch) = LiveTls::start("clients", settings, callers, None, &metrics).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (_, health) = tonic_health::server::health_reporter();
@@ -308,6 +308,41 @@ async fn valid_certificate_files_are_reloaded_and_invalid_ones_are_ignored() {
     );
     check_health(&old_connection).await.expect("an existing connection must survive the reload");
     assert!(port.live.read_again().unwrap().is_none(), "unchanged files must not be loaded again");
+}
+
+#[tokio::test]
+async fn only_a_renewal_that_leaves_the_authorities_of_the_peer_port_is_refused() {
+    let [ours, next, public, other] = [(); 4].map(|()| new_authority());
+    let callers = Callers::Nodes { cluster: "prod".to_owned(), node: Some(1) };
+    let node_certificate = issue(&ours, &peer::name_of("prod", 1), Usage::Node);
+    let peer_port = TlsPort::start(&node_certificate, &ours, callers, PortTls::default()).await;
+    let loads = |present: &Authority, new: &Authority| {
+        let files = TempDir::new().unwrap();
+        write_certificate(files.path(), &issue(present, "localhost", Usage::Server));
+        let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| files.path().join(name));
+        let settings = PortTls { certificate, key, ..PortTls::default() };
+        let peer_port = Some(peer_port.live.clone());
+        let (live, _task) =
+            LiveTls::start("clients", settings, Callers::Clients, peer_port, &TlsMetrics::default()).unwrap();
+        write_certificate(files.path(), &issue(new, "localhost", Usage::Server));
+        live.read_again().is_ok()
+    };
+    assert!(loads(&ours, &ours));
+    assert!(!loads(&ours, &next));
+    assert!(loads(&public, &other), "the clients of this port trust other authorities than the nodes");
+
+    // The peer port has not yet noticed its new authority.
+    let both = format!("{}{}", next.certificate, ours.certificate);
+    fs::write(peer_port.files.path().join("authorities.pem"), both).unwrap();
+    assert!(loads(&ours, &next));
+}
+
+#[test]
+fn an_expired_authority_verifies_no_new_certificate() {
+    let expired = Authority::new("test", validity_in_days(-9..-1)).unwrap();
+    let issued = issue(&expired, "localhost", Usage::Server);
+    let problem = expired.verify(&issued, Usage::Server, clock::wall()).unwrap_err();
+    assert!(problem.contains("it is valid only from"), "{problem}");
 }
 
 #[tokio::test]

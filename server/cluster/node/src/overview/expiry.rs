@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tollgate_history::audit::Audit;
 use tollgate_limiter::WallTime;
-use tollgate_presentation::alerts::{TokenInUse, authority_alert, certificate_alert};
+use tollgate_presentation::alerts::{TokenInUse, authority_alert, certificate_alert, renewal_alert};
 use tollgate_proto::v1::Alert;
 use tollgate_runtime::clock;
 
@@ -20,6 +20,9 @@ pub fn alerts(node: &Node, audit: &Audit) -> Vec<Alert> {
     for (id, expiring) in &by_node {
         if let Some(ends_at) = expiring.certificate_ends_at {
             alerts.push(certificate_alert(*id, time_between(now, WallTime(ends_at))));
+        }
+        if expiring.refuses_renewal {
+            alerts.push(renewal_alert(*id));
         }
         if let Some(ends_at) = expiring.authority_ends_at {
             alerts.push(authority_alert(*id, time_between(now, WallTime(ends_at))));

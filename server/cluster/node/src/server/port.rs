@@ -27,8 +27,9 @@ impl PortsTls {
     pub fn start(config: &Config, metrics: &TlsMetrics) -> Result<PortsTls, ServerError> {
         let nodes = Callers::Nodes { cluster: config.cluster.clone(), node: config.id };
         let mut tls = PortsTls::default();
-        tls.client = tls.start_port("client", CLIENTS, &config.tls.client, Callers::Clients, metrics)?;
+        // The peer port comes first, because the other ports check their renewals with its authorities.
         tls.peer = tls.start_port("peer", PEERS, &config.tls.peer, nodes, metrics)?;
+        tls.client = tls.start_port("client", CLIENTS, &config.tls.client, Callers::Clients, metrics)?;
         tls.http = tls.start_port("http", WATCHERS, &config.tls.http, Callers::Clients, metrics)?;
         if let Some(file) = config.traces.as_ref().and_then(|traces| traces.authorities.as_deref()) {
             let authorities = CertificateFile::read(file);
@@ -51,7 +52,7 @@ impl PortsTls {
         metrics: &TlsMetrics,
     ) -> Result<Option<Arc<LiveTls>>, ServerError> {
         let Some(settings) = settings else { return Ok(None) };
-        let started = LiveTls::start(audience.name, settings.clone(), callers, metrics);
+        let started = LiveTls::start(audience.name, settings.clone(), callers, self.peer.clone(), metrics);
         let (live, task) = started.map_err(|error| ServerError::Tls { port, error })?;
         self.tasks.push(task);
         Ok(Some(live))

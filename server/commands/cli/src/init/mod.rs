@@ -15,6 +15,7 @@ use std::{
 };
 
 use tollgate_limiter::LimitName;
+use tollgate_net::tls::authority::Issued;
 use tollgate_replica::storage::data_dir::ADMINISTRATOR_TOKEN;
 use tollgate_runtime::atomic_file;
 use tollgate_server::access::secret;
@@ -35,6 +36,10 @@ pub struct Args {
     /// The name of the cluster.
     #[arg(long, value_name = "NAME", default_value = "tollgate", value_parser = cluster_name)]
     cluster: String,
+    /// Prepares a new cluster in place of the earlier one, as for a restore: writes the name in --cluster
+    /// into each configuration, and keeps the authority and the administrator's token.
+    #[arg(long, requires = "cluster")]
+    refound: bool,
     /// A further name in every node's certificate, such as a load balancer's. Repeat for each. A renewal
     /// keeps the earlier names.
     #[arg(long = "host", value_name = "HOST", value_parser = cert::host)]
@@ -58,11 +63,17 @@ pub fn run(mut args: Args) -> Result<ExitCode, Failure> {
     } else {
         lines.push(format!("wrote {}", cert::create_authority(&args.dir, "Tollgate", cert::AUTHORITY_DAYS)?));
     }
+    // Sign all certificates first, so that an unfit authority leaves no node half renewed.
+    let certificates: Vec<Issued> =
+        args.nodes.iter().map(|node| issue_certificate(&args, node)).collect::<Result<_, _>>()?;
+    if args.refound {
+        lines.extend(earlier_run::rename_cluster(&args)?);
+    }
     let token_file = args.dir.join(ADMINISTRATOR_TOKEN);
     let token = format!("{}\n", secret::generate());
     lines.push(write_unless_present(&token_file, &token)?);
-    for node in &args.nodes {
-        lines.extend(write_node(&args, node)?);
+    for (node, certificate) in args.nodes.iter().zip(&certificates) {
+        lines.extend(write_node(&args, node, certificate)?);
     }
 
     print(&format!("{}\n\n{}", lines.join("\n"), next_steps(&args)))?;
@@ -76,14 +87,17 @@ fn cluster_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+fn issue_certificate(args: &Args, node: &Node) -> Result<Issued, Failure> {
+    let earlier_hosts = earlier_run::hosts(&args.dir.join(node.directory_name()))?;
+    let names = node.certificate_names(&[earlier_hosts, args.hosts.clone()].concat());
+    cert::node_certificate(&args.dir, None, &args.cluster, names, args.days)
+}
+
 /// Fills a node's directory. Returns lines that say what it has written.
-fn write_node(args: &Args, node: &Node) -> Result<[String; 2], Failure> {
+fn write_node(args: &Args, node: &Node, certificate: &Issued) -> Result<[String; 2], Failure> {
     let directory = args.dir.join(node.directory_name());
     create_directory(&directory)?;
-    let further_hosts = [earlier_run::hosts(&directory)?, args.hosts.clone()].concat();
-    let names = node.certificate_names(&further_hosts);
-    let certificate = cert::node_certificate(&args.dir, None, &args.cluster, names, args.days)?;
-    let written = cert::write_key_and_certificate(&directory, "node", &certificate)?;
+    let written = cert::write_key_and_certificate(&directory, "node", certificate)?;
     for name in ["ca.pem", ADMINISTRATOR_TOKEN] {
         let source = args.dir.join(name);
         let text = fs::read_to_string(&source).map_err(|error| failure("read", &source, &error))?;
@@ -107,12 +121,12 @@ fn next_steps(args: &Args) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     let path = |name: &str| quoted(&args.dir.join(name).to_string_lossy());
     format!(
-        "{start} Only renewals need ca.key, so keep it offline. Then, in this shell:\n\n  \
+        "{start} Keep ca.key offline, and bring it back for `init` and `cert`. Then, in this shell:\n\n  \
          export TOLLGATE_NODES={}\n  \
          export TOLLGATE_CA={}\n  \
          export TOLLGATE_TOKEN_FILE={}\n  \
          tollgate cluster status\n\n\
-         To renew the certificates, repeat this command here within {} days, and copy each node.pem and node.key again.",
+         To renew the certificates, repeat this command here, with ca.key, within {} days, and copy each node.pem and node.key again.",
         quoted(&urls.join(",")),
         path("ca.pem"),
         path(ADMINISTRATOR_TOKEN),

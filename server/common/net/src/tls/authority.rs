@@ -7,12 +7,20 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType, Error,
-    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
+    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints,
     PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
+use tokio_rustls::rustls::{
+    RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 use tollgate_model::WallTime;
-use x509_parser::{extensions::GeneralName, parse_x509_certificate};
+use x509_parser::{certificate::X509Certificate, extensions::GeneralName, parse_x509_certificate};
+
+use super::{
+    issuer::{Issuer, to_pem},
+    material::verify_chain,
+};
 
 /// Keys use P-256: every TLS library accepts it, and its handshakes are much cheaper than those of P-384.
 const KEY_ALGORITHM: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
@@ -59,7 +67,11 @@ pub struct Authority {
     pub certificate: String,
     /// When the CA certificate expires.
     pub ends_at: WallTime,
-    issuer: Issuer<'static, KeyPair>,
+    key: String,
+    issuer: Issuer,
+    /// The certificate in PEM if another authority has signed it, and otherwise empty. It follows each issued
+    /// certificate, for clients that trust only that other authority.
+    intermediate: String,
 }
 
 impl Authority {
@@ -79,27 +91,23 @@ impl Authority {
         let key = KeyPair::generate_for(KEY_ALGORITHM)?;
         set_validity(&mut params, validity);
         let certificate = params.self_signed(&key)?.pem();
-        Ok(Authority { certificate, ends_at: validity.until, issuer: Issuer::new(params, key) })
+        Authority::read(certificate, &key.serialize_pem()).map_err(|_| Error::CouldNotParseCertificate)
     }
 
-    /// Loads an existing authority from its PEM certificate and key.
+    /// Loads an existing authority from its key and the first certificate in a PEM file.
     pub fn read(certificate: String, key: &str) -> Result<Authority, String> {
         let der =
             CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|error| error.to_string())?;
         let (_, parsed) = parse_x509_certificate(&der).map_err(|error| error.to_string())?;
-        let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-        let params = params_of_authority(name.ok_or("it has no common name")?);
-        let key = KeyPair::from_pem(key).map_err(|error| format!("its key cannot be read: {error}"))?;
-        if key.public_key_raw() != &*parsed.public_key().subject_public_key.data {
-            return Err("the key does not match the certificate".to_owned());
-        }
+        let issuer = Issuer::new(&parsed, key)?;
+        let intermediate = if is_root(&parsed) { String::new() } else { to_pem(&der) };
         let ends_at = WallTime(parsed.validity().not_after.timestamp().saturating_mul(1_000_000_000));
-        Ok(Authority { certificate, ends_at, issuer: Issuer::new(params, key) })
+        Ok(Authority { certificate, ends_at, key: key.to_owned(), issuer, intermediate })
     }
 
     /// The authority's private key, in PEM.
     pub fn key(&self) -> String {
-        self.issuer.key().serialize_pem()
+        self.key.clone()
     }
 
     /// Issues a certificate for these DNS names and IP addresses. The first name is also the common name.
@@ -116,9 +124,63 @@ impl Authority {
         };
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, validity);
-        let certificate = params.signed_by(&key, &self.issuer)?.pem();
+        let certificate = self.issuer.sign(&params, &key)? + &self.intermediate;
         Ok(Issued { certificate, key: key.serialize_pem() })
     }
+
+    /// Checks that a program that trusts only this authority accepts the certificate at `now`.
+    pub fn verify(&self, issued: &Issued, usage: Usage, now: WallTime) -> Result<(), String> {
+        let der =
+            CertificateDer::from_pem_slice(self.certificate.as_bytes()).map_err(|error| error.to_string())?;
+        let (_, parsed) = parse_x509_certificate(&der).map_err(|error| error.to_string())?;
+        check_may_sign(&parsed, usage, now)?;
+
+        let mut roots = RootCertStore::empty();
+        roots.add(der.clone()).map_err(|error| error.to_string())?;
+        let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes())
+            .map_err(|error| error.to_string())?;
+        verify_chain(&[certificate], roots, usage, now).map_err(|error| {
+            if parsed.name_constraints().is_ok_and(|constraints| constraints.is_some()) {
+                let names = names_of(&issued.certificate).unwrap_or_default().join(", ");
+                format!("its name constraints must permit all of {names} ({error})")
+            } else {
+                error.to_string()
+            }
+        })
+    }
+}
+
+/// Checks an authority's own certificate as OpenSSL does. rustls takes only its name, key and name
+/// constraints.
+fn check_may_sign(authority: &X509Certificate<'_>, usage: Usage, now: WallTime) -> Result<(), String> {
+    let validity = authority.validity();
+    if !(validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&(now.0 / 1_000_000_000))
+    {
+        return Err(format!("it is valid only from {} to {}", validity.not_before, validity.not_after));
+    }
+    // A certificate of version 1 has no extensions, and can only be a root.
+    let is_old_root = authority.extensions().is_empty() && is_root(authority);
+    if !authority.is_ca() && !is_old_root {
+        return Err("it is no authority, because its basicConstraints lack CA:TRUE".to_owned());
+    }
+    let key_usage = authority.key_usage().map_err(|error| error.to_string())?;
+    if key_usage.is_some_and(|allowed| !allowed.value.key_cert_sign()) {
+        return Err("its keyUsage lacks keyCertSign".to_owned());
+    }
+    let Some(allowed) = authority.extended_key_usage().map_err(|error| error.to_string())? else {
+        return Ok(());
+    };
+    if usage != Usage::Client && !allowed.value.server_auth {
+        return Err("its extendedKeyUsage lacks serverAuth".to_owned());
+    }
+    if usage != Usage::Server && !allowed.value.client_auth {
+        return Err("its extendedKeyUsage lacks clientAuth".to_owned());
+    }
+    Ok(())
+}
+
+fn is_root(authority: &X509Certificate<'_>) -> bool {
+    authority.subject().as_raw() == authority.issuer().as_raw()
 }
 
 /// The DNS names and IP addresses of a certificate in PEM, in the order in which it was issued for them.

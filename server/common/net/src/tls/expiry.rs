@@ -1,6 +1,10 @@
 //! Watches the ends of a process's certificates, for its log, metrics and alerts.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
@@ -26,6 +30,9 @@ pub struct CertificateWatch {
     pub certificate_ends: Family<PortLabels, Gauge>,
     /// When each port's authority expires.
     pub authority_ends: Family<PortLabels, Gauge>,
+    /// 1 for each port that refuses a renewed certificate, which a restart would load, and otherwise 0.
+    pub renewal_refused: Family<PortLabels, Gauge>,
+    refusing_ports: Arc<Mutex<BTreeSet<&'static str>>>,
     watched: Arc<Mutex<BTreeMap<(&'static str, Role), Watched>>>,
 }
 
@@ -64,6 +71,22 @@ impl CertificateWatch {
         let due =
             all.iter().filter(|((_, its_role), watched)| *its_role == role && watched.warned_at.is_some());
         due.map(|(_, watched)| watched.ends_at).min()
+    }
+
+    /// Whether any port refuses a renewed certificate, which a restart would load.
+    pub fn refuses_renewal(&self) -> bool {
+        !self.refusing_ports.lock().is_empty()
+    }
+
+    /// Records whether a port has refused its files when it last read them.
+    pub(super) fn record_reload(&self, port: &'static str, is_refused: bool) {
+        self.renewal_refused.get_or_create(&PortLabels { port }).set(is_refused.into());
+        let mut ports = self.refusing_ports.lock();
+        if is_refused {
+            ports.insert(port);
+        } else {
+            ports.remove(port);
+        }
     }
 
     /// Records a port's current certificates.

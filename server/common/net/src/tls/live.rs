@@ -45,18 +45,32 @@ pub struct TlsMetrics {
     pub handshakes_failed: Family<PortLabels, Counter>,
 }
 
+/// Why a port keeps its configuration although its files have changed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReloadError {
+    /// A restart would fail with these files.
+    #[error(transparent)]
+    Unusable(#[from] TlsError),
+    /// A restart would load these files, but callers would refuse their certificate.
+    #[error(transparent)]
+    Refused(TlsError),
+}
+
 /// A port's reloadable TLS configuration. Each new connection uses the configuration that is current when it
 /// starts.
 pub struct LiveTls {
     port: &'static str,
     settings: PortTls,
     callers: Callers,
+    /// The peer port of the same node. Clients usually trust the same authorities.
+    peer_port: Option<Arc<LiveTls>>,
     metrics: TlsMetrics,
     current: Mutex<Arc<Material>>,
 }
 
 impl LiveTls {
-    /// Loads the TLS files, and starts a task that reloads them until the returned handle is dropped.
+    /// Loads the TLS files, and starts a task that reloads them until the returned handle is dropped. A
+    /// certificate that the authorities of `peer_port` verify is only replaced by another that they verify.
     ///
     /// # Errors
     ///
@@ -65,11 +79,13 @@ impl LiveTls {
         port: &'static str,
         settings: PortTls,
         callers: Callers,
+        peer_port: Option<Arc<LiveTls>>,
         metrics: &TlsMetrics,
     ) -> Result<(Arc<LiveTls>, AbortOnDropHandle<()>), TlsError> {
         let material = Material::new(&settings, &callers, Files::read(&settings)?)?;
         let current = Mutex::new(Arc::new(material));
-        let live = Arc::new(LiveTls { port, settings, callers, metrics: metrics.clone(), current });
+        let live =
+            Arc::new(LiveTls { port, settings, callers, peer_port, metrics: metrics.clone(), current });
         let task = AbortOnDropHandle::new(tokio::spawn(live.clone().reload_periodically()));
         Ok((live, task))
     }
@@ -108,6 +124,7 @@ impl LiveTls {
             sleep(READ_EVERY).await;
             let live = self.clone();
             let Ok(read) = spawn_blocking(move || live.read_again()).await else { continue };
+            self.metrics.certificates.record_reload(self.port, matches!(read, Err(ReloadError::Refused(_))));
             match read {
                 // The files are unchanged.
                 Ok(None) => last_error = None,
@@ -122,7 +139,11 @@ impl LiveTls {
                 // Keep retrying. Files are replaced one at a time, so they may briefly not match.
                 Err(error) => {
                     self.count_reload("failed");
-                    warn!(port = self.port, %error, "cannot use the changed files; the port keeps its current certificate");
+                    let restart = match error {
+                        ReloadError::Unusable(_) => "",
+                        ReloadError::Refused(_) => ", but a restart would load the new files",
+                    };
+                    warn!(port = self.port, %error, "cannot use the changed files; the port keeps its current certificate{restart}");
                     last_error = Some(error);
                 }
             }
@@ -130,23 +151,44 @@ impl LiveTls {
     }
 
     /// Rereads the files. Returns the new configuration, or `None` if the files are unchanged.
-    pub fn read_again(&self) -> Result<Option<Material>, TlsError> {
+    pub fn read_again(&self) -> Result<Option<Material>, ReloadError> {
         let files = Files::read(&self.settings)?;
         let current = self.current();
         if files == current.files {
             return Ok(None);
         }
         let material = Material::new(&self.settings, &self.callers, files)?;
+        match self.harm_of(&material, &current) {
+            Some(problem) => Err(ReloadError::Refused(TlsError::new(&self.settings.certificate, problem))),
+            None => Ok(Some(material)),
+        }
+    }
+
+    /// Says why callers that accept the `current` certificate would refuse the `new` one.
+    fn harm_of(&self, new: &Material, current: &Material) -> Option<&'static str> {
         let now = clock::wall();
-        let would_replace_valid_with_expired = material.ends_at <= now && current.ends_at > now;
-        if would_replace_valid_with_expired {
-            return Err(TlsError::new(&self.settings.certificate, "has already expired"));
+        if new.ends_at <= now && current.ends_at > now {
+            return Some("has already expired");
         }
-        if current.is_trusted_peer && !material.is_trusted_peer {
-            let problem = "is not accepted by the port's `authorities`, so other nodes would refuse it";
-            return Err(TlsError::new(&self.settings.certificate, problem));
+        if current.is_trusted_peer && !new.is_trusted_peer {
+            return Some("is not accepted by the port's `authorities`, so other nodes would refuse it");
         }
-        Ok(Some(material))
+        let authorities = self.peer_port.as_ref()?.next_authorities()?;
+        if current.is_verified_by(&authorities) && !new.is_verified_by(&authorities) {
+            return Some(
+                "is not accepted by the peer port's `authorities`, so clients that trust them would refuse it",
+            );
+        }
+        None
+    }
+
+    /// The port's authorities after its next reload, so that it does not matter which port first notices a
+    /// change of all files.
+    fn next_authorities(&self) -> Option<Vec<u8>> {
+        match self.read_again() {
+            Ok(Some(material)) => material.files.authorities,
+            Ok(None) | Err(_) => self.current().files.authorities.clone(),
+        }
     }
 
     fn count_reload(&self, result: &'static str) {

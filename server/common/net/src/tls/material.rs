@@ -7,10 +7,11 @@ use std::{
 };
 
 use tokio_rustls::rustls::{
-    RootCertStore, ServerConfig,
+    Error, RootCertStore, ServerConfig,
+    client::verify_server_cert_signed_by_trust_anchor,
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
-    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tollgate_definitions::{input, text::to_utf8};
 use tollgate_model::{NodeId, WallTime};
@@ -18,6 +19,7 @@ use tollgate_runtime::clock;
 use x509_parser::parse_x509_certificate;
 
 use super::{
+    authority::Usage,
     ends::{CertificateFile, End, ends},
     peer::{NodeCertificateVerifier, dns_names, name_of, wildcard_node_name},
     settings::{ClientCertificates, PortTls},
@@ -105,7 +107,7 @@ impl Material {
             TlsError::new(&settings.key, format!("has no readable private key in PEM: {error}"))
         })?;
         let verifier = verifier(settings, callers, files.authorities.as_deref())?;
-        let now = UnixTime::since_unix_epoch(Duration::from_nanos(clock::wall().0.unsigned_abs()));
+        let now = unix_time(clock::wall());
         let is_trusted_peer =
             *callers != Callers::Clients && verifier.verify_client_cert(&chain[0], &chain[1..], now).is_ok();
         let server = server_config(settings, chain, key, verifier)?;
@@ -115,6 +117,41 @@ impl Material {
         let ends = ends(Some(&own), authorities.as_ref());
         Ok(Material { server: Arc::new(server), files, ends_at, ends, is_trusted_peer })
     }
+
+    /// Whether a client that trusts the `authorities`, in PEM, accepts the certificate for its names.
+    pub(super) fn is_verified_by(&self, authorities: &[u8]) -> bool {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(&self.files.certificate).flatten().collect();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities).flatten());
+        verify_chain(&chain, roots, Usage::Server, clock::wall()).is_ok()
+    }
+}
+
+/// Verifies the first certificate of a chain as the other side of a connection does, apart from its host
+/// name.
+pub(super) fn verify_chain(
+    chain: &[CertificateDer<'_>],
+    roots: RootCertStore,
+    usage: Usage,
+    now: WallTime,
+) -> Result<(), Error> {
+    let (certificate, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let now = unix_time(now);
+    if usage != Usage::Client {
+        let algorithms = provider().signature_verification_algorithms.all;
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;
+    }
+    if usage != Usage::Server {
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+        let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
+        verifier.verify_client_cert(certificate, intermediates, now)?;
+    }
+    Ok(())
+}
+
+fn unix_time(time: WallTime) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_nanos(time.0.unsigned_abs()))
 }
 
 /// Builds the configuration for incoming connections. Fails if the key does not match the certificate.

@@ -6,7 +6,7 @@
 //! * [`stream`]: a connection with optional TLS. The handshake runs as part of the first read, so it cannot
 //!   delay the port or other connections, and the deadline for the client's first bytes covers it.
 //! * [`expiry`]: warns before a certificate ends, and [`ends`](mod@ends) selects the certificates that count.
-//! * [`authority`]: issues certificates for small clusters.
+//! * [`authority`]: issues certificates for small clusters, and [`issuer`] signs them.
 //! * [`client`]: TLS for connections to external servers.
 //! * [`peer`]: maps certificates to nodes. The peer port accepts only node certificates.
 
@@ -14,6 +14,7 @@ pub mod authority;
 mod client;
 mod ends;
 mod expiry;
+mod issuer;
 pub mod live;
 pub mod material;
 pub mod peer;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tollgate_proto::v1::Alert;
 
 use super::{
-    kind::{CERTIFICATE_EXPIRES, CONSUMER_FAILS, TOKEN_EXPIRES},
+    kind::{CERTIFICATE_EXPIRES, CONSUMER_FAILS, RENEWAL_REFUSED, TOKEN_EXPIRES},
     wording::escape_name,
 };
 use crate::text::duration::human;
@@ -34,6 +34,14 @@ pub fn authority_alert(node: u64, time_left: Duration) -> Alert {
     let summary = format!("A certificate authority of node {node} {}.", expiry_phrase(time_left));
     let detail = "The node's log names the file. Add a new authority to it, replace the certificates, and then remove the old authority.";
     CERTIFICATE_EXPIRES.alert(None, Some(&format!("authority {node}")), summary, detail.to_owned())
+}
+
+/// The alert for a node that refuses its renewed certificate.
+pub fn renewal_alert(node: u64) -> Alert {
+    let summary =
+        format!("Node {node} keeps its present certificate, because callers would refuse the new one.");
+    let detail = "A restart would load the new files, so first replace them with a valid certificate from the cluster's authority. The node's log names the file and the reason.";
+    RENEWAL_REFUSED.alert(None, Some(&format!("renewal {node}")), summary, detail.to_owned())
 }
 
 pub(super) fn proxy_certificate_alert(address: &str, time_left: Duration) -> Alert {

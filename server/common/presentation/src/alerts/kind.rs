@@ -28,6 +28,7 @@ pub const CONFIG_REJECTED: Kind = kind("config_rejected", "warning", 20);
 pub const REFRESHES_HELD: Kind = kind("refreshes_held", "warning", 60);
 pub const TOKEN_EXPIRES: Kind = kind("token_expires", "warning", 20);
 pub const CERTIFICATE_EXPIRES: Kind = kind("certificate_expires", "warning", 20);
+pub const RENEWAL_REFUSED: Kind = kind("renewal_refused", "warning", 20);
 pub const DISK_LOW: Kind = kind("disk_low", "warning", 30);
 pub const REFUSALS: Kind = kind("refusals", "warning", 300);
 pub const CONSUMER_FAILS: Kind = kind("consumer_fails", "warning", 20);
@@ -54,7 +55,7 @@ pub const DISK_FULL: Kind = kind("disk_full", "critical", 10);
 pub const CLUSTER_DOWN: Kind = kind("cluster_down", "critical", 10);
 
 /// From the least to the most severe.
-pub const ALL: [Kind; 34] = [
+pub const ALL: [Kind; 35] = [
     TEST,
     RESTARTED,
     IMPORT_FINISHED,
@@ -65,6 +66,7 @@ pub const ALL: [Kind; 34] = [
     REFRESHES_HELD,
     TOKEN_EXPIRES,
     CERTIFICATE_EXPIRES,
+    RENEWAL_REFUSED,
     DISK_LOW,
     REFUSALS,
     CONSUMER_FAILS,

@@ -35,7 +35,7 @@ use self::kind::Kind;
 pub(crate) use self::quotas::forecasts;
 pub use self::{
     cluster::{DownCause, cluster_alerts, cluster_down_alert, test_alert},
-    expiry::{TOKEN_WARNING_PERIOD, TokenInUse, authority_alert, certificate_alert},
+    expiry::{TOKEN_WARNING_PERIOD, TokenInUse, authority_alert, certificate_alert, renewal_alert},
     lifecycle::Status,
     message::{Format, message},
     proxies::{proxy_alerts, rejected_config_alert},
