@@ -209,6 +209,7 @@ OF_DEFERRED_CALLS = {
     "a store that is down": ({upstream("a", "STORE_UNAVAILABLE"): "1x30", UNHEALTHY: "0x30"}, "StoreIsDown critical"),
     "a revoked grant": ({'tollgate_failing_tenants{resource="a"}': "2x30"}, "TenantsFail critical"),
     "a stopped consumer": ({'tollgate_consumer_stopped{resource="a",consumer="sync"}': "1x30"}, "ConsumerIsStopped warning"),
+    "a very slow disk": ({'tollgate_member_disk_slow{member="2"}': "1x30"}, "NodeHasASlowDisk page"),
     "a stalled node": ({'tollgate_member_stalled{member="2"}': "1x30"}, "NodeHasStalled page"),
     "too many subjects": ({bound("TOO_MANY_SCOPE_VALUES"): "1x30"}, "BoundIsReached critical"),
     "too many subjects at a proxy": (
@@ -245,6 +246,13 @@ def test_a_problem_of_deferred_calls_raises_one_alert(case: str, tmp_path: pathl
     shown.append({"series": labelled("tollgate_is_leader", "node"), "values": "1x30"})
     samples = [{"labels": '{{alertname="Tollgate{}",severity="{}"}}'.format(*alert.split()), "value": 1}] if alert else []
     check_rules(ALERTS, shown, tmp_path, 'count by (alertname, severity) (ALERTS{alertstate="firing"})', samples, "30m")
+
+
+def test_a_refused_renewal_raises_an_alert_for_its_node(tmp_path: pathlib.Path) -> None:
+    refused = 'tollgate_certificate_renewal_refused{port="clients"}'
+    shown = [{"series": labelled(refused, instance), "values": of} for instance, of in (("one", "1x30"), ("two", "0x30"))]
+    firing = 'count by (instance) (ALERTS{alertname="TollgateRenewalIsRefused",alertstate="firing"})'
+    check_rules(ALERTS, shown, tmp_path, firing, [{"labels": '{instance="one"}', "value": 1}], "30m")
 
 
 def test_alerts_fire_for_a_stranded_backlog_and_an_unreachable_store(cluster, fleet, tmp_path):

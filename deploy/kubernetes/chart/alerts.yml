@@ -49,6 +49,14 @@ groups:
           summary: "node {{ $labels.member }} of {{ $labels.job }} applies no new log entries; check its disk"
           runbook: "docs/operating/runbook.md: A node has stalled"
 
+      - alert: TollgateNodeHasASlowDisk
+        expr: max by (job, member) (tollgate_member_disk_slow) == 1
+        for: 10s
+        labels: { severity: page }
+        annotations:
+          summary: "the disk of node {{ $labels.member }} of {{ $labels.job }} is too slow for a quorum; one more failure can stop all permits"
+          runbook: "docs/operating/runbook.md: A disk is very slow"
+
       # The same as a /readyz that is not 200.
       - alert: TollgateNodeIsNotReady
         expr: tollgate_ready == 0

@@ -75,6 +75,12 @@ pub struct Beat {
     /// A write of the sender's log takes too long for an election.
     #[prost(bool, tag = "11")]
     pub disk_is_slow: bool,
+    /// How long the sender's fsync takes, in tenths of its election timeout. Absent if it has not written recently.
+    #[prost(uint64, optional, tag = "12")]
+    pub sync_ticks: ::core::option::Option<u64>,
+    /// Each fsync of the sender has for some time taken longer than its election timeout.
+    #[prost(bool, tag = "13")]
+    pub sync_stays_slow: bool,
 }
 /// The facts for alerts about expiry that only one node knows. Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -11,7 +11,7 @@ pub struct AcquirePermitRequest {
     #[prost(string, tag = "2")]
     pub operation: ::prost::alloc::string::String,
     /// The cost of the call on limits without a dimension: 1 to 1,000,000,000,000. Default: the operation's cost in
-    /// `Resource.operation_costs`, otherwise 1.
+    /// `Resource.operation_costs`, otherwise 1. A call takes one slot of a concurrency limit, whatever its cost.
     #[prost(uint64, optional, tag = "3")]
     pub cost: ::core::option::Option<u64>,
     /// How much the call uses of limits with a dimension, such as `input_tokens: 1200`. At most 16 entries, each 0 to
@@ -7476,7 +7476,9 @@ pub struct Member {
     /// hangs. It stays true until the node has caught up.
     #[prost(bool, tag = "16")]
     pub is_stalled: bool,
-    /// True if enough nodes are reachable, but slow disks keep them from electing a leader, and this node has such a disk.
+    /// True if the node's disk is too slow for an election. Either its fsync has for 10 s taken longer than the election
+    /// timeout, and four times as long as another node's. Or enough nodes are reachable, but slow disks such as this one
+    /// keep them from electing a leader.
     #[prost(bool, tag = "17")]
     pub disk_is_slow: bool,
 }
@@ -7760,6 +7762,7 @@ pub mod cluster_service_client {
         ///  names the unreachable voters: bring them back, or remove them first.
         /// * FAILED_PRECONDITION LAST_VOTER: the cluster would have no voter.
         /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * FAILED_PRECONDITION CANNOT_TAKE_OVER: the node leads, and no other voter is fit to.
         /// * UNAVAILABLE TRANSFER_TIMED_OUT: the leader could not transfer leadership, and remains a member.
         pub async fn remove_member(
             &mut self,
@@ -7793,6 +7796,7 @@ pub mod cluster_service_client {
         /// * FAILED_PRECONDITION NOT_A_VOTER.
         /// * FAILED_PRECONDITION LAST_VOTER: there is no other voter.
         /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * FAILED_PRECONDITION CANNOT_TAKE_OVER: the other node is unreachable, has stalled, has a slow disk, or is far behind.
         /// * UNAVAILABLE TRANSFER_TIMED_OUT: the other node did not take over in time, so the old leader still leads.
         pub async fn transfer_leadership(
             &mut self,
@@ -7911,6 +7915,7 @@ pub mod cluster_service_server {
         ///  names the unreachable voters: bring them back, or remove them first.
         /// * FAILED_PRECONDITION LAST_VOTER: the cluster would have no voter.
         /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * FAILED_PRECONDITION CANNOT_TAKE_OVER: the node leads, and no other voter is fit to.
         /// * UNAVAILABLE TRANSFER_TIMED_OUT: the leader could not transfer leadership, and remains a member.
         async fn remove_member(
             &self,
@@ -7927,6 +7932,7 @@ pub mod cluster_service_server {
         /// * FAILED_PRECONDITION NOT_A_VOTER.
         /// * FAILED_PRECONDITION LAST_VOTER: there is no other voter.
         /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * FAILED_PRECONDITION CANNOT_TAKE_OVER: the other node is unreachable, has stalled, has a slow disk, or is far behind.
         /// * UNAVAILABLE TRANSFER_TIMED_OUT: the other node did not take over in time, so the old leader still leads.
         async fn transfer_leadership(
             &self,

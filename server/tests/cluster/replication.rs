@@ -253,16 +253,23 @@ async fn a_transfer_moves_leadership_unless_its_target_is_down() {
     assert_eq!(moved.leader_id, to);
     assert_eq!(cluster.leader().await, to);
 
-    // If the target is down, the leader stays, and the error from any node names its address.
+    // If the target is down, the leader stays, and the error from any node says why.
     let follower = cluster.follower().await;
     let dead_node = other_nodes(&cluster, to).into_iter().find(|id| *id != follower).expect("a third node");
     cluster.kill(dead_node);
     for node in [to, follower] {
-        let request = TransferLeadershipRequest { to: dead_node };
-        let status = cluster.administration(node).transfer_leadership(request).await.unwrap_err();
-        assert_eq!(status.code(), Code::Unavailable, "{status:?}");
-        assert_eq!(status.get_details_error_info().expect("a reason").reason, "TRANSFER_TIMED_OUT");
-        assert_eq!(leader_hint(status.metadata()), Some(cluster.client_address(to)), "{status:?}");
+        // The transfer times out until the leader has noticed.
+        let status = loop {
+            let request = TransferLeadershipRequest { to: dead_node };
+            let status = cluster.administration(node).transfer_leadership(request).await.unwrap_err();
+            if status.get_details_error_info().expect("a reason").reason != "TRANSFER_TIMED_OUT" {
+                break status;
+            }
+            assert_eq!(status.code(), Code::Unavailable, "{status:?}");
+            assert_eq!(leader_hint(status.metadata()), Some(cluster.client_address(to)), "{status:?}");
+        };
+        assert_eq!(status.code(), Code::FailedPrecondition, "{status:?}");
+        assert!(status.message().contains("cannot take over, because it is unreachable"), "{status:?}");
     }
 }
 

@@ -203,7 +203,7 @@ fn handle_member_change(
             coverage.hit("removal refused that would cost the quorum");
             return TaskStatus::NeedsRetry;
         }
-        Err(MemberRefusal::ChangeInProgress | MemberRefusal::TransferTimedOut(_)) => {
+        Err(MemberRefusal::ChangeInProgress | MemberRefusal::TransferFailed(..)) => {
             return TaskStatus::NeedsRetry;
         }
         Err(_) => {}

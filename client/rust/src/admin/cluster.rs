@@ -70,12 +70,12 @@ impl<'a> Cluster<'a> {
         call!(self.client, OnlyIfNotExecuted, ClusterServiceClient.remove_member(request)).map(drop)
     }
 
-    /// Transfers leadership to the voting node with the id `to`, or to the most up-to-date voter if `to`
+    /// Transfers leadership to the voting node with the id `to`, or to the fittest voter if `to`
     /// is 0. Returns the new leader's id.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] if the node is not a voter; [`Error::Unavailable`] or
-    /// [`Error::OutcomeUnknown`] if the node did not take over.
+    /// [`Error::NotFound`]; [`Error::Conflict`] if the node is not a voter, or is unfit to lead;
+    /// [`Error::Unavailable`] or [`Error::OutcomeUnknown`] if the node did not take over.
     pub async fn transfer(&self, to: u64) -> Result<u64, Error> {
         let request = v1::TransferLeadershipRequest { to };
         let answer =

@@ -18,7 +18,10 @@ use std::{collections::BTreeSet, fmt};
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Unit};
 use tollgate_limiter::{FailureRate, Label, Nanos, PaceStatus, Resource, ResourceFigures, ResourceName};
 use tollgate_monitor::{Figures, ProxyReport};
-use tollgate_replica::{handle::ReplicaHandle, members::NodeId};
+use tollgate_replica::{
+    handle::{ReplicaHandle, Status},
+    members::NodeId,
+};
 
 use self::{
     encoding::gauge,
@@ -47,20 +50,22 @@ impl fmt::Debug for Gauges {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let stalled = self.0.status().borrow().stalled.clone();
-        encode_stalled(&mut encoder, &stalled)?;
+        let status = self.0.status().borrow().clone();
+        encode_member_health(&mut encoder, &status)?;
         // If the replica does not respond, omit these gauges, so that the other metrics are still served.
         let Some(figures) = self.0.figures() else { return Ok(()) };
         encode(&mut encoder, figures)
     }
 }
 
-/// Every node reports the stalled members, because a stalled node refuses a scraper's token.
-fn encode_stalled(encoder: &mut DescriptorEncoder, stalled: &[NodeId]) -> fmt::Result {
-    let ids: Vec<_> = stalled.iter().map(NodeId::to_string).collect();
-    let series = ids.iter().map(|id| ([("member", id.as_str())], 1));
+/// Every node reports the health of all members, because a stalled node refuses a scraper's token.
+fn encode_member_health(encoder: &mut DescriptorEncoder, status: &Status) -> fmt::Result {
+    let [stalled, slow] = [&status.stalled, &status.lagging_disks]
+        .map(|ids| ids.iter().map(NodeId::to_string).collect::<Vec<_>>());
     let help = "1 for each member that has stopped applying the log, as far as this node knows";
-    gauge(encoder, "member_stalled", help, None, series)
+    gauge(encoder, "member_stalled", help, None, stalled.iter().map(|id| ([("member", id.as_str())], 1)))?;
+    let help = "1 for each member whose fsync keeps taking longer than the election timeout, and far longer than the others'";
+    gauge(encoder, "member_disk_slow", help, None, slow.iter().map(|id| ([("member", id.as_str())], 1)))
 }
 
 /// Writes the gauges of the resources. `figures` is the copy of the replica's state.

@@ -348,7 +348,10 @@ impl From<MemberRefusal> for ApiError {
             MemberRefusal::ChangeInProgress => failure(Code::FailedPrecondition, "CHANGE_IN_PROGRESS"),
             MemberRefusal::LastVoter(_) => failure(Code::FailedPrecondition, "LAST_VOTER"),
             MemberRefusal::NotAVoter(_) => failure(Code::FailedPrecondition, "NOT_A_VOTER"),
-            MemberRefusal::TransferTimedOut(_) => failure(Code::Unavailable, "TRANSFER_TIMED_OUT"),
+            MemberRefusal::TransferFailed(_, Some(_)) => {
+                failure(Code::FailedPrecondition, "CANNOT_TAKE_OVER")
+            }
+            MemberRefusal::TransferFailed(_, None) => failure(Code::Unavailable, "TRANSFER_TIMED_OUT"),
             MemberRefusal::WipedData(_) => failure(Code::FailedPrecondition, "WIPED_DATA"),
             MemberRefusal::QuorumLost { .. } => failure(Code::FailedPrecondition, "QUORUM_LOST"),
         }

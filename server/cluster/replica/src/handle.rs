@@ -22,6 +22,7 @@ use super::{
     members::{Members, NodeId},
     replies::{CancellationHandler, Replies, ReplyResult, ReplySender, replies},
 };
+pub use crate::replica::SyncTime;
 
 /// The maximum number of calls queued for the replica. Further calls are rejected with an overload error.
 pub const CALLS_QUEUED_MAX: usize = 16_384;
@@ -94,6 +95,8 @@ pub struct NodeHealth {
     pub disk_is_slow: bool,
     /// It has stopped applying the log, and has not caught up since.
     pub is_stalled: bool,
+    /// The speed of its disk, if it has written recently.
+    pub sync_time: Option<SyncTime>,
 }
 
 /// The status of the replica for the rest of the node. Urgent changes are published at once, and others at
@@ -119,6 +122,9 @@ pub struct Status {
     /// The voters whose slow disks keep a reachable quorum from electing a leader. Empty while there is a
     /// leader.
     pub slow_disks: Vec<NodeId>,
+    /// The members whose fsync has for some time taken longer than the election timeout, and far longer than
+    /// the others'.
+    pub lagging_disks: Vec<NodeId>,
     /// Whether this node is a Raft learner, or the membership change that makes it a voter is still in
     /// progress.
     pub is_joining: bool,

@@ -31,9 +31,9 @@ pub enum Command {
         /// The node's id.
         id: u64,
     },
-    /// Transfers leadership to another voter.
+    /// Transfers leadership to another voter, unless that one is unreachable, stalled, slow or far behind.
     Transfer {
-        /// The id of the new leader [default: the voter with the most up-to-date log].
+        /// The id of the new leader [default: the healthy voter with the most up-to-date log].
         #[arg(default_value_t = 0, hide_default_value = true)]
         to: u64,
     },

@@ -20,6 +20,10 @@ pub const STORAGE_FULL: &str = "Nothing is granted, because the leader has less 
 pub(crate) const STALL_ADVICE: &str = "It applies no new log entries, so the cluster cannot count on it. Check its disk and its \
                                        log before you restart any other node.";
 
+/// What a very slow disk means, and what to do.
+pub(crate) const SLOW_DISK_ADVICE: &str = "A quorum that needs this node grants no permits, so repair or replace its disk \
+                                           before you restart any other node.";
+
 /// A node's clock is reported as wrong if it is this far from the nodes' median. Calendar windows tolerate 1
 /// s by default.
 const CLOCK_OFFSET_MAX: Duration = Duration::from_millis(500);
@@ -32,6 +36,9 @@ pub fn health(member: &Member) -> String {
     let mut problems = Vec::new();
     if member.is_stalled {
         problems.push("stalled".to_owned());
+    }
+    if member.disk_is_slow {
+        problems.push("disk slow".to_owned());
     }
     if !member.found_at.is_empty() {
         problems.push("moved".to_owned());
@@ -101,7 +108,7 @@ fn member_warnings(member: &Member) -> Vec<String> {
     }
     let mut warnings = Vec::new();
     if member.disk_is_slow {
-        warnings.push(format!("The disk of node {id} is too slow for an election."));
+        warnings.push(format!("The disk of node {id} is too slow for an election. {SLOW_DISK_ADVICE}"));
     } else if member.is_stalled {
         warnings.push(format!("Node {id} has stalled. {STALL_ADVICE}"));
     }
@@ -163,7 +170,9 @@ mod tests {
     fn a_stalled_node_and_a_slow_disk_are_named() {
         let stalled = Member { is_stalled: true, ..member(2, 0) };
         assert_eq!(health(&stalled), "stalled");
-        let members = vec![member(1, 0), stalled, Member { disk_is_slow: true, ..member(3, 0) }];
+        let slow = Member { disk_is_slow: true, ..member(3, 0) };
+        assert_eq!(health(&slow), "disk slow");
+        let members = vec![member(1, 0), stalled, slow];
         let sentences = warnings(&GetClusterResponse { members, ..Default::default() });
         let [stall, disk] = &sentences[..] else { panic!("expected two warnings: {sentences:?}") };
         assert!(

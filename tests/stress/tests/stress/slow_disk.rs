@@ -55,6 +55,38 @@ async fn a_failed_fsync_stops_the_node_with_its_file_and_cause_and_a_restart_rec
 }
 
 #[tokio::test]
+async fn a_follower_with_a_very_slow_disk_is_named_under_load_and_stays_ready_but_cannot_take_over() {
+    let nodes = Processes::start_with_slow_sync().await;
+    let client = nodes.client();
+    client.resources().create(unlimited_resource("vendor")).await.expect("the resource is created");
+    let leader = nodes.leader().await;
+    let slow = leader % 3 + 1;
+    nodes.delay_syncs(slow, Duration::from_secs(3));
+    let client =
+        Client::connect([nodes.client_address(leader)]).expect("an address").with_deadline(WAIT_TIMEOUT);
+    let named = async {
+        loop {
+            let _permit = client.acquire("vendor").await.expect("a permit");
+            let view = client.cluster().get().await.expect("the cluster's status");
+            if view.members.iter().all(|member| member.disk_is_slow == (member.id == slow)) {
+                break;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, named).await.expect("the slow disk is named");
+
+    assert_eq!(get(&nodes, slow, "readyz").await.status(), 200);
+    let metrics = get(&nodes, leader, "metrics").await.text().await.expect("the metrics");
+    assert!(metrics.contains(&format!("tollgate_member_disk_slow{{member=\"{slow}\"}} 1")), "{metrics}");
+    let refusal = client.cluster().transfer(slow).await.expect_err("the transfer is refused");
+    assert!(
+        matches!(refusal, Error::Conflict { .. }) && refusal.to_string().contains("its disk"),
+        "{refusal}"
+    );
+}
+
+#[tokio::test]
 async fn a_follower_with_a_hung_disk_is_unhealthy_and_accepts_tokens_only_without_a_quorum() {
     let mut nodes = Processes::start_with_slow_sync().await;
     let client = nodes.client();

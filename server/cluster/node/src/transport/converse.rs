@@ -9,7 +9,7 @@ use tollgate_limiter::{LogVersion, Nanos, WallTime};
 use tollgate_proto::peer::v1::{self, Beat, Expiring, PeerBatch};
 use tollgate_replica::{
     echoes::{ClockEcho, Echoes},
-    handle::{NodeHealth, PeerEvent, ReplicaHandle},
+    handle::{NodeHealth, PeerEvent, ReplicaHandle, SyncTime},
     members::NodeId,
 };
 use tollgate_runtime::clock;
@@ -72,6 +72,8 @@ pub fn add_to_batch(batch: &mut PeerBatch, outgoing: Outgoing) -> usize {
                 disk_is_low: health.disk_is_low,
                 disk_is_slow: health.disk_is_slow,
                 is_stalled: health.is_stalled,
+                sync_ticks: health.sync_time.map(|time| time.ticks),
+                sync_stays_slow: health.sync_time.is_some_and(|time| time.stays_slow),
                 told_at: Some(to_wire(ClockEcho { process, boot: now.boot })),
                 heard: echo.map(to_wire),
                 rules: LogVersion::LATEST.0,
@@ -151,6 +153,7 @@ fn deliver_beat(beat: Beat, from: NodeId, replica: &ReplicaHandle, echoes: &Mute
         disk_is_low: beat.disk_is_low,
         disk_is_slow: beat.disk_is_slow,
         is_stalled: beat.is_stalled,
+        sync_time: beat.sync_ticks.map(|ticks| SyncTime { ticks, stays_slow: beat.sync_stays_slow }),
     };
     let wall = WallTime(wall_unix_ns);
     // Record the peer's clock reading (`told_at`), to echo it in the next report. `heard` is the peer's echo

@@ -17,7 +17,9 @@ use tollgate_limiter::{LogVersion, Nanos};
 use tollgate_net::threads::Threads;
 use tollgate_replica::{
     call::{Call, ClusterView, MemberChange, Query, ReplicaError, Reply},
-    handle::{Abandoned, NodeHealth, PeerEvent, ReplicaHandle, ReplicaInbox, Status, replica_handle},
+    handle::{
+        Abandoned, NodeHealth, PeerEvent, ReplicaHandle, ReplicaInbox, Status, SyncTime, replica_handle,
+    },
     handshake::Expelled,
     members::{Incarnation, Member, Members, NodeId},
     peers::Peers,
@@ -213,7 +215,8 @@ async fn raft_messages_and_status_reports_reach_the_other_node() {
     let message = node2.next_message().await;
     assert_eq!((message.from, message.to, message.term), (1, 2, 3));
 
-    let sent_health = NodeHealth { disk_is_low: true, disk_is_slow: false, is_stalled: true };
+    let sync_time = Some(SyncTime { ticks: 12, stays_slow: true });
+    let sent_health = NodeHealth { disk_is_low: true, disk_is_slow: false, is_stalled: true, sync_time };
     node1.transport.beat(DIGEST_INDEX, DIGEST, sent_health);
     let event = node2.next_event().await;
     let PeerEvent::Beat { from, wall, digest_index, digest, health, log_version, .. } = event else {

@@ -37,10 +37,10 @@ pub enum MemberRefusal {
     #[error("member {0} is not a voter")]
     #[n(5)]
     NotAVoter(#[n(0)] NodeId),
-    /// The target node did not become leader in time.
-    #[error("member {0} did not take over within an election timeout; the old leader remains the leader")]
+    /// The target node has not become leader. Without an obstacle, the transfer was tried and has timed out.
+    #[error("member {} {}; the old leader remains the leader", .0, transfer_failure(*.1))]
     #[n(6)]
-    TransferTimedOut(#[n(0)] NodeId),
+    TransferFailed(#[n(0)] NodeId, #[n(1)] Option<TransferObstacle>),
     /// The cluster has recorded a different data directory for this member, which means that the member has
     /// lost its disk.
     #[error(
@@ -62,6 +62,38 @@ pub enum MemberRefusal {
         #[n(1)]
         missing: Vec<NodeId>,
     },
+}
+
+/// Why a voter could not take over within the time of a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum TransferObstacle {
+    /// The leader has not heard from it within an election timeout.
+    #[n(0)]
+    Unreachable,
+    /// It has stopped applying the log.
+    #[n(1)]
+    Stalled,
+    /// Its fsync takes longer than the election timeout.
+    #[n(2)]
+    SlowDisk,
+    /// It needs a snapshot, or gets committed entries more than an election timeout late.
+    #[n(3)]
+    FarBehind,
+}
+
+fn transfer_failure(obstacle: Option<TransferObstacle>) -> &'static str {
+    match obstacle {
+        None => "did not take over within an election timeout",
+        Some(TransferObstacle::Unreachable) => "cannot take over, because it is unreachable",
+        Some(TransferObstacle::Stalled) => "cannot take over, because it has stalled",
+        Some(TransferObstacle::SlowDisk) => {
+            "cannot take over, because its disk needs more than an election timeout for an fsync"
+        }
+        Some(TransferObstacle::FarBehind) => {
+            "cannot take over, because it needs more than an election timeout to catch up with the log"
+        }
+    }
 }
 
 /// Returns "member 1 does" or "member 1 and member 2 do".
@@ -216,4 +248,24 @@ fn advise_upgrade(needed: LogVersion, behind: &[NodeId]) -> String {
              any that will not return",
         ids.join(", ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A follower decodes the leader's refusal, and either may be the newer node.
+    #[test]
+    fn a_failed_transfer_is_understood_across_an_upgrade() {
+        #[derive(Debug, PartialEq, Encode, Decode)]
+        enum Released {
+            #[n(6)]
+            TransferTimedOut(#[n(0)] NodeId),
+        }
+        let new =
+            minicbor::to_vec(MemberRefusal::TransferFailed(2, Some(TransferObstacle::Stalled))).unwrap();
+        assert_eq!(minicbor::decode::<Released>(&new).unwrap(), Released::TransferTimedOut(2));
+        let old = minicbor::to_vec(Released::TransferTimedOut(2)).unwrap();
+        assert_eq!(minicbor::decode::<MemberRefusal>(&old).unwrap(), MemberRefusal::TransferFailed(2, None));
+    }
 }

@@ -18,7 +18,7 @@ use tollgate_monitor::{ProxyReport, ProxyRequest};
 pub use tollgate_scheduler::{CallNumber, FullQueue, Wait};
 
 pub use self::{
-    error::{MemberRefusal, ReplicaError},
+    error::{MemberRefusal, ReplicaError, TransferObstacle},
     heartbeat::Heartbeat,
     query::Query,
     reply::{ClusterView, MemberChange, MemberView, Reply},
@@ -77,7 +77,7 @@ pub enum Call {
     /// Remove a member.
     #[n(3)]
     RemoveMember(#[n(0)] NodeId),
-    /// Transfer leadership to this voter. With 0, the leader chooses the voter whose log is most up to date.
+    /// Transfer leadership to this voter. With 0, the leader chooses the fittest voter.
     #[n(4)]
     TransferLeadership(#[n(0)] NodeId),
     /// Record the data directory of a member. Only the leader's own transport calls this, when it first

@@ -217,7 +217,8 @@ pub struct MemberView {
     /// Whether the member has stopped applying the log.
     #[cbor(n(8), default)]
     pub is_stalled: bool,
-    /// Whether the member's disk is one of the slow disks that keep the cluster from electing a leader.
+    /// Whether the member's disk is far slower than the others' and than the election timeout, or is one of
+    /// the slow disks that keep the cluster from electing a leader.
     #[cbor(n(9), default)]
     pub disk_is_slow: bool,
 }

@@ -16,6 +16,7 @@ enum StatusChange {
     DisksPreventElection(Vec<NodeId>),
     Stalled { is_this_node: bool, id: NodeId },
     NoLongerStalled(NodeId),
+    DiskLags(NodeId),
     Members(Vec<NodeId>),
     LogVersion(LogVersion),
 }
@@ -26,6 +27,7 @@ pub(super) fn log_status_changes(before: &Status, after: &Status) {
         match change {
             StatusChange::NobodyLeads { .. }
             | StatusChange::DisksPreventElection(_)
+            | StatusChange::DiskLags(_)
             | StatusChange::Stalled { .. } => warn!("{change}"),
             StatusChange::Leads { .. }
             | StatusChange::NoLongerStalled(_)
@@ -60,6 +62,9 @@ fn changes(before: &Status, after: &Status) -> Vec<StatusChange> {
         found.push(StatusChange::DisksPreventElection(after.slow_disks.clone()));
     }
     for &id in after.members.by_id.keys() {
+        if after.lagging_disks.contains(&id) && !before.lagging_disks.contains(&id) {
+            found.push(StatusChange::DiskLags(id));
+        }
         match (before.stalled.contains(&id), after.stalled.contains(&id)) {
             (false, true) => found.push(StatusChange::Stalled { is_this_node: id == after.id, id }),
             (true, false) => found.push(StatusChange::NoLongerStalled(id)),
@@ -94,6 +99,12 @@ impl Display for StatusChange {
             }
             StatusChange::Stalled { is_this_node: false, id } => {
                 write!(f, "node {id} has stalled: it applies no new log entries; check its disk")
+            }
+            StatusChange::DiskLags(id) => {
+                write!(
+                    f,
+                    "the disk of node {id} is very slow: each fsync takes longer than the election timeout"
+                )
             }
             StatusChange::NoLongerStalled(id) => write!(f, "node {id} is no longer stalled"),
             StatusChange::LogVersion(log_version) => {

@@ -117,7 +117,6 @@ struct Driver {
 }
 
 /// The reason why the driver task woke up.
-#[expect(clippy::large_enum_variant, reason = "most wake-ups are events")]
 enum Wakeup {
     Event(Event<ReplySender>),
     /// New calls were moved into `Driver::calls`.

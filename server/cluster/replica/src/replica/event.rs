@@ -16,7 +16,6 @@ use crate::{
 
 /// Everything that can happen to a replica.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most events are calls")]
 pub enum Event<C> {
     /// A call has arrived.
     Call(Call, OpenCall<C>),

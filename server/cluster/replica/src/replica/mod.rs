@@ -36,6 +36,7 @@ use raft::eraftpb::HardState;
 use tollgate_limiter::{DefaultLabels, LogVersion, Nanos, PermitId};
 use tollgate_runtime::clock::ClockReading;
 
+pub use self::node::sync_time::SyncTime;
 pub use self::{
     applied::{Applied, ApplyObserver},
     event::{CallSubject, Effect, EstimateJob, Event},

@@ -71,7 +71,7 @@ impl<C> Replica<C> {
                 node.reply(caller, result);
             }
             (TransferReason::Removal(caller), Some(to)) if role.leads() => {
-                node.refuse_change(caller, MemberRefusal::TransferTimedOut(to));
+                node.refuse_change(caller, MemberRefusal::TransferFailed(to, None));
             }
             (TransferReason::Removal(caller), Some(_)) => {
                 let leader = node.known_leader(role);

@@ -56,6 +56,7 @@ impl<C> Replica<C> {
             applied_index: node.machine.index(),
             disk_is_low: node.disk_is_low,
             stalled: node.stalled_members(),
+            lagging_disks: node.lagging_disks(),
             slow_disks: node.slow_disks_without_leader(),
             is_shutting_down: node.is_shutting_down,
             is_joining: node.machine.is_joining(node.config.id),

@@ -159,7 +159,7 @@ fn leadership_is_transferred_to_the_requested_node() {
 }
 
 #[test]
-fn a_transfer_to_a_dead_node_times_out_and_the_leader_stays() {
+fn a_transfer_to_a_node_that_has_just_died_times_out_and_the_leader_stays() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);
         cluster.call_leader(create_resource_with_slots(1));
@@ -167,7 +167,7 @@ fn a_transfer_to_a_dead_node_times_out_and_the_leader_stays() {
         cluster.crash(dead);
         let leader = cluster.wait_for_leader();
         let transfer = cluster.call_leader(Call::TransferLeadership(dead));
-        assert_eq!(transfer, Reply::Changed(Err(MemberRefusal::TransferTimedOut(dead))), "seed {seed}");
+        assert_eq!(transfer, Reply::Changed(Err(MemberRefusal::TransferFailed(dead, None))), "seed {seed}");
         assert_eq!(cluster.wait_for_leader(), leader);
         cluster.acquire_permit();
     });

@@ -23,6 +23,7 @@ mod reached_bounds;
 mod sessions;
 mod slow_disks;
 mod stalls;
+mod successors;
 mod teams;
 mod time;
 mod tokens;

@@ -1,9 +1,10 @@
-//! Alerts about the cluster itself: lost and stalled nodes, full disks, and a cluster that does not answer.
+//! Alerts about the cluster itself: lost and stalled nodes, slow or full disks, and a cluster that does not
+//! answer.
 
 use tollgate_proto::v1::{Alert, GetClusterResponse};
 
-use super::kind::{CLUSTER_DOWN, DISK_FULL, DISK_LOW, NODE_LOST, NODE_STALLED, TEST};
-use crate::health::{STALL_ADVICE, STORAGE_FULL};
+use super::kind::{CLUSTER_DOWN, DISK_FULL, DISK_LOW, DISK_SLOW, NODE_LOST, NODE_STALLED, TEST};
+use crate::health::{SLOW_DISK_ADVICE, STALL_ADVICE, STORAGE_FULL};
 
 /// The alerts for the nodes.
 pub fn cluster_alerts(view: &GetClusterResponse) -> Vec<Alert> {
@@ -23,6 +24,12 @@ pub fn cluster_alerts(view: &GetClusterResponse) -> Vec<Alert> {
         let subject = format!("node {}", member.id);
         let summary = format!("Node {} has stalled.", member.id);
         alerts.push(NODE_STALLED.alert(None, Some(&subject), summary, STALL_ADVICE.to_owned()));
+    }
+    for member in view.members.iter().filter(|member| member.reachable && member.disk_is_slow) {
+        let subject = format!("node {}", member.id);
+        let summary = format!("The disk of node {} is very slow.", member.id);
+        let detail = format!("Each fsync takes longer than the election timeout. {SLOW_DISK_ADVICE}");
+        alerts.push(DISK_SLOW.alert(None, Some(&subject), summary, detail));
     }
     if leader.disk_is_low {
         let summary = "The nodes' disks are full.".to_owned();

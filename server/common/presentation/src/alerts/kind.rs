@@ -49,13 +49,14 @@ pub const PROXY_GONE: Kind = kind("proxy_gone", "critical", 10);
 pub const STORE_FULL: Kind = kind("store_full", "critical", 20);
 pub const STORE_DOWN: Kind = kind("store_down", "critical", 20);
 pub const BACKLOG_STRANDED: Kind = kind("backlog_stranded", "critical", 30);
+pub const DISK_SLOW: Kind = kind("disk_slow", "critical", 10);
 pub const NODE_STALLED: Kind = kind("node_stalled", "critical", 5);
 pub const NODE_LOST: Kind = kind("node_lost", "critical", 30);
 pub const DISK_FULL: Kind = kind("disk_full", "critical", 10);
 pub const CLUSTER_DOWN: Kind = kind("cluster_down", "critical", 10);
 
 /// From the least to the most severe.
-pub const ALL: [Kind; 35] = [
+pub const ALL: [Kind; 36] = [
     TEST,
     RESTARTED,
     IMPORT_FINISHED,
@@ -87,6 +88,7 @@ pub const ALL: [Kind; 35] = [
     STORE_FULL,
     STORE_DOWN,
     BACKLOG_STRANDED,
+    DISK_SLOW,
     NODE_STALLED,
     NODE_LOST,
     DISK_FULL,

@@ -51,8 +51,13 @@ pub async fn transfer(context: &mut FaultContext<'_>) -> Result<FaultOutcome, St
         let to = context.cluster.follower().await?;
         match context.cluster.client.cluster().transfer(to).await {
             Ok(leader) if leader == to => break,
-            // The transfer times out if the target has not caught up. Retry it.
-            Err(error) if error.is_temporary() && began.elapsed() < WAIT_TIMEOUT => {}
+            // The transfer times out or is refused if the target has not caught up. Retry it.
+            Err(error)
+                if (error.is_temporary() || error.reason().as_deref() == Some("CANNOT_TAKE_OVER"))
+                    && began.elapsed() < WAIT_TIMEOUT =>
+            {
+                context.sleep_secs(0.05..0.1).await;
+            }
             other => return Err(format!("the transfer to node {to} failed: {other:?}")),
         }
     }

@@ -199,7 +199,12 @@ fn error_mappings() -> Vec<(ApiError, Code, &'static str)> {
         (MemberRefusal::ChangeInProgress.into(), Code::FailedPrecondition, "CHANGE_IN_PROGRESS"),
         (MemberRefusal::LastVoter(1).into(), Code::FailedPrecondition, "LAST_VOTER"),
         (MemberRefusal::NotAVoter(1).into(), Code::FailedPrecondition, "NOT_A_VOTER"),
-        (MemberRefusal::TransferTimedOut(1).into(), Code::Unavailable, "TRANSFER_TIMED_OUT"),
+        (
+            MemberRefusal::TransferFailed(1, Some(tollgate_replica::call::TransferObstacle::Stalled)).into(),
+            Code::FailedPrecondition,
+            "CANNOT_TAKE_OVER",
+        ),
+        (MemberRefusal::TransferFailed(1, None).into(), Code::Unavailable, "TRANSFER_TIMED_OUT"),
         (MemberRefusal::WipedData(1).into(), Code::FailedPrecondition, "WIPED_DATA"),
         (
             MemberRefusal::QuorumLost { without: 1, missing: vec![2] }.into(),

@@ -15,11 +15,13 @@
 pub mod apply;
 mod arrivals;
 mod health;
+mod lag;
 mod log_version;
 mod peers;
 mod ready;
 mod snapshots;
 mod stall;
+pub mod sync_time;
 pub mod transfer;
 mod validate_message;
 pub mod view;
@@ -35,8 +37,8 @@ use tollgate_runtime::clock::ClockReading;
 use tollgate_scheduler::Context;
 
 use self::{
-    arrivals::ArrivalTimes, peers::PeerState, ready::Writes, snapshots::Snapshots, stall::StallDetector,
-    transfer::LeadershipTransfer,
+    arrivals::ArrivalTimes, lag::Lag, peers::PeerState, ready::Writes, snapshots::Snapshots,
+    stall::StallDetector, transfer::LeadershipTransfer,
 };
 use super::{ApplyObserver, CallSubject, ELECTION_TICKS, Effect, ReplicaConfig, access::Access};
 use crate::{
@@ -94,6 +96,8 @@ pub struct ReplicaState<C> {
     /// Until this tick, leadership is not handed over again because of the disk.
     pub next_disk_transfer_tick: u64,
     peers: BTreeMap<NodeId, PeerState>,
+    /// The lags of the reachable voters, while this node leads.
+    lags: BTreeMap<NodeId, Lag>,
     digests: Digests,
     snapshots: Snapshots,
     stall: StallDetector,
@@ -139,6 +143,7 @@ impl<C> ReplicaState<C> {
             releases: ReleaseCache::default(),
             ticks: 0,
             peers: BTreeMap::new(),
+            lags: BTreeMap::new(),
             last_old_index,
             arrivals: ArrivalTimes::default(),
             disk_is_low: false,
@@ -211,6 +216,7 @@ impl<C> ReplicaState<C> {
         self.monitor.tick(now.monotonic);
         self.time_out_snapshot_transfers();
         self.check_progress(now.monotonic);
+        self.check_lags();
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             self.send_beat();
         }

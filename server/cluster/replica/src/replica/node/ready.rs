@@ -15,7 +15,7 @@ use raft::{
 };
 use tollgate_runtime::clock::ClockReading;
 
-use super::ReplicaState;
+use super::{ReplicaState, sync_time::SyncTimer};
 use crate::{fatal::Fatal, replica::Effect, storage::WriteBatch};
 
 /// Writes that are not durable yet, and the messages that wait for them.
@@ -24,6 +24,7 @@ pub struct Writes {
     pending: VecDeque<PendingReady>,
     /// How many ticks the last finished write took.
     last_write_ticks: u64,
+    pub(super) sync_timer: SyncTimer,
     // The log's new start after a compaction, to be written to disk with the next batch.
     pub compact: Option<crate::storage::LogStart>,
 }
@@ -128,6 +129,7 @@ impl<C> ReplicaState<C> {
             messages,
         });
         if needs_write {
+            self.writes.sync_timer.begin(self.ticks);
             self.effects.push(Effect::Write(batch));
         }
         // No write has become durable, but this `Ready` finishes at once if it needs no write and no earlier
@@ -143,10 +145,14 @@ impl<C> ReplicaState<C> {
             last = Some(done.number);
             if done.needs_write {
                 self.writes.last_write_ticks = self.ticks - done.began_at_tick;
+                self.writes.sync_timer.end(self.ticks);
             }
             self.send(done.messages);
         }
         if let Some(number) = last {
+            if self.writes.has_pending() {
+                self.writes.sync_timer.begin(self.ticks);
+            }
             self.raw.on_persist_ready(number);
             // Raft may count a snapshot as applied only once it is durable.
             if let Some(index) = self.snapshots.finish_installing(number) {

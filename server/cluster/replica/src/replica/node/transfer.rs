@@ -5,12 +5,14 @@
 //! replies. Then it asks the target voter, which by now has the whole log, to start an election. Calls that
 //! arrived during the transfer go to the new leader. The transfer ends when this node no longer leads, or
 //! after a timeout.
+//!
+//! No permit is granted during a transfer, so an operator's transfer that would fail is refused at once.
 
-use raft::INVALID_ID;
+use raft::{INVALID_ID, ProgressState, StateRole};
 
-use super::ReplicaState;
+use super::{ReplicaState, lag::Lag};
 use crate::{
-    call::{MemberChange, MemberRefusal, ReplicaError, Reply},
+    call::{MemberChange, MemberRefusal, ReplicaError, Reply, TransferObstacle},
     members::NodeId,
     replica::ELECTION_TICKS,
 };
@@ -46,13 +48,62 @@ pub enum TransferReason<C> {
 }
 
 impl<C> ReplicaState<C> {
-    /// Begins a transfer. If another is in progress, rejects the caller instead, if there is one.
+    /// Begins a transfer, unless another is in progress. A transfer with a caller is also refused if its
+    /// target cannot take over.
     pub fn begin_transfer(&mut self, reason: TransferReason<C>, to: Option<NodeId>) {
-        if self.transfer.is_none() {
-            self.transfer =
-                Some(LeadershipTransfer { reason, to, is_requested: false, began_at_tick: self.ticks });
-        } else if let TransferReason::Operator(caller) | TransferReason::Removal(caller) = reason {
-            self.refuse_change(caller, MemberRefusal::ChangeInProgress);
+        let refusal = match self.transfer {
+            Some(_) => Some(MemberRefusal::ChangeInProgress),
+            None => to.and_then(|to| Some(MemberRefusal::TransferFailed(to, Some(self.obstacle(to)?)))),
+        };
+        match (reason, refusal) {
+            (TransferReason::Operator(caller) | TransferReason::Removal(caller), Some(refusal)) => {
+                self.refuse_change(caller, refusal);
+            }
+            (reason, _) => {
+                let transfer =
+                    LeadershipTransfer { reason, to, is_requested: false, began_at_tick: self.ticks };
+                self.transfer.get_or_insert(transfer);
+            }
+        }
+    }
+
+    /// Why the voter `id` could not take over from this leader within the time of a transfer.
+    fn obstacle(&self, id: NodeId) -> Option<TransferObstacle> {
+        let health = self.health_of(id);
+        let progress = self.raw.raft.prs().get(id);
+        let needs_snapshot = progress.is_some_and(|progress| progress.state == ProgressState::Snapshot);
+        let lags = self.lags.get(&id).is_some_and(|lag| lag.ticks(self.ticks) > ELECTION_TICKS as u64);
+        // In an idle cluster, no later fsync could show that a slow one was an exception.
+        let is_busy = self.writes.sync_timer.is_busy();
+        let has_slow_disk =
+            health.sync_time.is_some_and(|time| time.stays_slow || (time.is_slow() && is_busy));
+        if !self.is_reachable(id) {
+            Some(TransferObstacle::Unreachable)
+        } else if health.is_stalled {
+            Some(TransferObstacle::Stalled)
+        } else if has_slow_disk {
+            Some(TransferObstacle::SlowDisk)
+        } else if needs_snapshot || lags {
+            Some(TransferObstacle::FarBehind)
+        } else {
+            None
+        }
+    }
+
+    /// Advances the other voters' lags, on every tick. The time in which a voter is unreachable does not
+    /// count, because a restarted node usually catches up at once.
+    pub(super) fn check_lags(&mut self) {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader {
+            return self.lags.clear();
+        }
+        let committed = raft.raft_log.committed;
+        let reachable: Vec<NodeId> = self.other_voters().filter(|id| self.is_reachable(*id)).collect();
+        self.lags.retain(|id, _| reachable.contains(id));
+        for id in reachable {
+            let matched = raft.prs().get(id).map_or(0, |progress| progress.matched);
+            let lag = self.lags.entry(id).or_insert(Lag::new(committed, self.ticks));
+            lag.check(matched, committed, self.ticks);
         }
     }
 
@@ -62,26 +113,29 @@ impl<C> ReplicaState<C> {
         if leader == to {
             Ok(Reply::Changed(Ok(MemberChange::Transferred(to))))
         } else if leader != INVALID_ID {
-            Ok(Reply::Changed(Err(MemberRefusal::TransferTimedOut(to))))
+            Ok(Reply::Changed(Err(MemberRefusal::TransferFailed(to, None))))
         } else {
             Err(ReplicaError::OutcomeUnknown)
         }
     }
 
-    /// Returns the best other voter to become leader. The criteria, in order, are recent contact, free disk
-    /// space and the longest log.
+    /// Returns the best other voter to become leader. The criteria, in order, are the lack of an obstacle,
+    /// recent contact, free disk space and the longest log.
     pub fn best_voter(&self) -> Option<NodeId> {
         self.other_voters().max_by_key(|id| {
             let progress = self.raw.raft.prs().get(*id);
-            progress.map(|progress| (progress.recent_active, self.has_disk_space(*id), progress.matched))
+            let is_fit = self.obstacle(*id).is_none();
+            progress
+                .map(|progress| (is_fit, progress.recent_active, self.has_disk_space(*id), progress.matched))
         })
     }
 
-    /// Returns the other voter with the longest log, among the voters that recently reported enough disk
-    /// space.
+    /// Like [`Self::best_voter`], among the voters that recently reported enough disk space.
     pub fn best_voter_with_disk_space(&self) -> Option<NodeId> {
         let with_room = self.other_voters().filter(|id| self.has_disk_space(*id));
-        with_room.max_by_key(|id| self.raw.raft.prs().get(*id).map(|progress| progress.matched))
+        with_room.max_by_key(|id| {
+            (self.obstacle(*id).is_none(), self.raw.raft.prs().get(*id).map(|progress| progress.matched))
+        })
     }
 
     fn other_voters(&self) -> impl Iterator<Item = NodeId> {

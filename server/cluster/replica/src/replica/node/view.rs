@@ -66,12 +66,12 @@ impl<C> ReplicaState<C> {
         Some(MemberView {
             member: self.machine.members().by_id.get(&id)?.clone(),
             voter: self.machine.voters().contains(&id),
-            reachable: is_this_node || self.recent_peer(id).is_some(),
+            reachable: self.is_reachable(id),
             matched_index: progress.map_or(0, |progress| progress.matched),
             log_version: self.announced_log_version(id),
             disk_is_low: if is_this_node { self.disk_is_low } else { self.has_peer_reported_low_disk(id) },
             is_stalled: self.health_of(id).is_stalled,
-            disk_is_slow: self.slow_disks_without_leader().contains(&id),
+            disk_is_slow: self.has_lagging_disk(id) || self.slow_disks_without_leader().contains(&id),
             clock_offset_ns: None,
             requires_tokens: self.settings_require_tokens(id),
         })

@@ -244,3 +244,12 @@ fn a_stalled_node_raises_an_alert_unless_it_is_lost() {
         );
     }
 }
+
+#[test]
+fn a_very_slow_disk_raises_an_alert_that_names_its_node() {
+    let leader = Member { id: 1, leader: true, reachable: true, ..Default::default() };
+    let members = vec![leader, Member { id: 2, reachable: true, disk_is_slow: true, ..Default::default() }];
+    let alerts = cluster_alerts(&GetClusterResponse { members, ..Default::default() });
+    assert_eq!(open_kinds(&alerts), ["disk_slow"]);
+    assert_eq!(alerts[0].summary, "The disk of node 2 is very slow.");
+}
