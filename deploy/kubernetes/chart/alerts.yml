@@ -6,7 +6,7 @@
 #       scrape_interval: 5s
 #       static_configs:
 #         - targets: ["node1.example:7602", "node2.example:7602", "node3.example:7602"]
-#       # If the cluster requires tokens: authorization: { credentials_file: … }
+#       # docs/operating/monitoring.md adds TLS and a token.
 #     - job_name: proxy
 #       scrape_interval: 5s
 #       static_configs:
