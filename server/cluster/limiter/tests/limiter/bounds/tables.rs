@@ -20,8 +20,7 @@ impl Fixture {
     }
 
     fn apply(&mut self, commands: &[Command]) -> Vec<CommandResult> {
-        let results = self.limiter.apply(self.stamp, commands).results;
-        results
+        self.limiter.apply(self.stamp, commands).results
     }
 
     fn acquire_permits(&mut self, count: usize) {
