@@ -216,7 +216,7 @@ def test_the_dialog_of_an_instance_names_its_own_pause_and_shortens_it_only_on_p
     visit(page, single, "tenants/acme")
     click(page, ".why [data-action=pause]")
     until_text(page, "dialog[open] .existing", "(unpaid). A new pause replaces that one.")
-    until_text(page, "dialog[open]", "(migration). A pause from the vendor or from a template stays.")
+    until_text(page, "dialog[open]", "(migration). If that is the vendor's wait or a template's pause, it stays.")
     page.evaluate("document.querySelector('#duration').value = '600s'")
 
     click(page, "dialog[open] .yes")

@@ -158,7 +158,8 @@ pub(super) fn released_call(
         cost: cost_change,
         failure,
         result: if is_duplicate { None } else { CallEnd::of(outcome, release.answer.as_deref()) },
-        given_up: release.unanswered.then_some(GivenUp::Unanswered),
+        // The vendor has stopped working on a stream that its caller has closed.
+        given_up: (release.unanswered && !release.stream_closed).then_some(GivenUp::Unanswered),
     }
 }
 
@@ -198,4 +199,24 @@ pub(super) fn is_failure(outcome: CallOutcome) -> bool {
 fn is_quota(limit: &Limit) -> bool {
     limit.scope == Scope::Resource
         && limit.kind.full_refill_time().is_some_and(|period| period >= Nanos::from_secs(86_400))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Limiter, model::*};
+
+    #[test]
+    fn an_unanswered_call_counts_as_given_up_unless_its_closed_stream_has_stopped_it() {
+        for (stream_closed, expected) in [(false, Some(GivenUp::Unanswered)), (true, None)] {
+            let name = ResourceName::new("llm").unwrap();
+            let slots = LimitKind::Concurrency(Concurrency::new(1, Nanos::from_secs(60)));
+            let resource = Resource::new(name.clone(), vec![Limit::new(LimitName::new("slots").unwrap(), slots)]);
+            let mut limiter = Limiter::new(LogVersion::LATEST);
+            limiter.apply(Stamp::default(), &[resource.into(), Acquire::new(name).into()]);
+
+            let release = Release { unanswered: true, stream_closed, ..Release::with_outcome(PermitId(1), CallOutcome::Unknown) };
+            let events = limiter.apply(Stamp::default(), &[Command::Release(release)]);
+            assert_eq!(Vec::from_iter(events.calls.iter().map(|call| call.given_up)), [expected]);
+        }
+    }
 }

@@ -50,7 +50,7 @@ const DEFAULT_PAUSE_SECONDS = 600;
 const DURATIONS = [[`${DEFAULT_PAUSE_SECONDS}s`, "10 minutes"], ["3600s", "1 hour"], ["86400s", "1 day"], ["", "until resumed"]];
 
 /** A pause replaces the existing one, so the defaults neither shorten that pause nor drop its reason. */
-function pauseFields(status) {
+function pauseFields(status, name, key) {
   const { own } = status;
   const other = otherPause(status);
   const pause = own ?? other;
@@ -58,9 +58,9 @@ function pauseFields(status) {
   const options = keepsEnd ? [["keep", `until it ends anyway, in ${time(pause.left_seconds)}`], ...DURATIONS] : DURATIONS;
   return [
     own && el("p", { class: "existing" }, `It is already ${paused(own)}. A new pause replaces that one.`),
-    other && el("p", { class: !own && "existing" }, `It is ${own ? "also" : "already"} ${paused(other)}. A pause from the vendor or from a template stays.`),
+    other && el("p", { class: !own && "existing" }, `It is ${own ? "also" : "already"} ${paused(other)}. If that is the vendor's wait or a template's pause, it stays.`),
     choice("duration", "Duration", options, pause?.left_seconds === null ? "" : options[0][0]),
-    own && el("label", { class: "check" }, el("input", { id: "shorten", name: "shorten", type: "checkbox" }), "Shorten the pause if the new one ends sooner"),
+    own && el("label", { class: "check" }, el("input", { id: "shorten", name: "shorten", type: "checkbox" }), `Shorten the pause if the new one ends sooner${key && name.endsWith("/*") ? ", and every instance's pause of this key" : ""}`),
     el("label", { for: "reason" }, "Reason (shown to clients that are denied)"),
     el("input", { id: "reason", name: "reason", value: pause?.reason, maxlength: 200, autocomplete: "off" }),
   ];
