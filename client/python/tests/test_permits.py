@@ -344,6 +344,20 @@ def test_requests_go_to_the_leader_until_it_fails():
     assert nodes.pick() == "https://d:4"
 
 
+def test_the_client_trusts_an_authority_with_the_defaults_of_openssl(way, tmp_path, monkeypatch):
+    make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    node = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -CA ca.pem -CAkey ca.key"
+    for options in ["-subj /CN=ca -keyout ca.key -out ca.pem", f"-subj /CN=node {node} -keyout node.key -out node.crt"]:
+        subprocess.run(f"{make} {options}".split(), cwd=tmp_path, check=True, stderr=subprocess.DEVNULL)
+    certificate = tmp_path / "node.pem"
+    certificate.write_text((tmp_path / "node.key").read_text() + (tmp_path / "node.crt").read_text())
+    monkeypatch.setattr(engine, "CONNECT_TIMEOUT", 30)
+    monkeypatch.setenv("TOLLGATE_CA", str(tmp_path / "ca.pem"))
+    with Fake(certificate=certificate) as fake:
+        tollgate.Client(f"https://{fake.address}").permit("a").release()
+        assert fake.headers
+
+
 def test_the_client_connects_with_certificates_and_tokens(way, tmp_path, monkeypatch):
     certificate, token = tmp_path / "node.pem", tmp_path / "token"
     make = (

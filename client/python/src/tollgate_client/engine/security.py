@@ -40,7 +40,7 @@ def tls_for(nodes: tuple[str, ...], given: ssl.SSLContext | None) -> Callable[[s
     context, file = given, (any(map(_is_secure, nodes)) and os.environ.get("TOLLGATE_CA")) or None
     if context is None and file:
         try:
-            context = ssl.create_default_context(cafile=file)
+            context = _trusting(file)
         except (OSError, ssl.SSLError) as error:
             raise invalid("TOLLGATE_CA", f"{file!r} is not a PEM certificate file: {error}") from None
 
@@ -49,10 +49,19 @@ def tls_for(nodes: tuple[str, ...], given: ssl.SSLContext | None) -> Callable[[s
         if not _is_secure(node):
             return None
         # Load the system's CA certificates lazily, because that is slow. Reload them if gevent has replaced the class since.
-        context = given or (context if type(context) is ssl.SSLContext else ssl.create_default_context(cafile=file))
+        context = given or (context if type(context) is ssl.SSLContext else _trusting(file))
         return context
 
     return tls
+
+
+def _trusting(file: str | None) -> ssl.SSLContext:
+    """Returns a context that trusts the authorities in `file`, or else those of the system."""
+    context = ssl.create_default_context(cafile=file)
+    if file:
+        # An authority from `openssl req -x509` states no key usage. The nodes and the other clients accept it.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
 
 
 def _is_secure(node: str) -> bool:

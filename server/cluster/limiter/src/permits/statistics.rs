@@ -210,11 +210,16 @@ mod tests {
         for (stream_closed, expected) in [(false, Some(GivenUp::Unanswered)), (true, None)] {
             let name = ResourceName::new("llm").unwrap();
             let slots = LimitKind::Concurrency(Concurrency::new(1, Nanos::from_secs(60)));
-            let resource = Resource::new(name.clone(), vec![Limit::new(LimitName::new("slots").unwrap(), slots)]);
+            let resource =
+                Resource::new(name.clone(), vec![Limit::new(LimitName::new("slots").unwrap(), slots)]);
             let mut limiter = Limiter::new(LogVersion::LATEST);
             limiter.apply(Stamp::default(), &[resource.into(), Acquire::new(name).into()]);
 
-            let release = Release { unanswered: true, stream_closed, ..Release::with_outcome(PermitId(1), CallOutcome::Unknown) };
+            let release = Release {
+                unanswered: true,
+                stream_closed,
+                ..Release::with_outcome(PermitId(1), CallOutcome::Unknown)
+            };
             let events = limiter.apply(Stamp::default(), &[Command::Release(release)]);
             assert_eq!(Vec::from_iter(events.calls.iter().map(|call| call.given_up)), [expected]);
         }
