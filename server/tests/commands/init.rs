@@ -181,7 +181,7 @@ fn a_second_init_writes_nothing_that_the_first_nodes_would_refuse() {
 }
 
 #[test]
-fn refounding_changes_only_the_name_of_the_cluster_and_the_certificates() {
+fn refounding_changes_only_the_name_the_peers_and_the_certificates() {
     let directory = TempDir::new().unwrap();
     let path = |file: &str| directory.path().join("secrets").join(file);
     let read = |file: &str| fs::read_to_string(path(file)).unwrap();
@@ -197,7 +197,18 @@ fn refounding_changes_only_the_name_of_the_cluster_and_the_certificates() {
     assert_eq!(names_of(&read("a/node.pem")).unwrap()[0], "*.second.tollgate");
     assert_eq!(["ca.pem", "administrator.token"].map(read), kept);
 
-    // The old machines may all be lost.
+    // All founders need the same peers, also if only some machines are new.
+    assert!(run(directory.path(), "init a x y --cluster mixed --refound").status.success());
+    for node in ["a", "x"] {
+        assert!(read(&format!("{node}/tollgate.toml")).contains(r#"peers = ["a:7601", "x:7601", "y:7601"]"#));
+    }
+
+    // The old machines may all be lost, but the new cluster then needs a name of its own.
+    assert_fails(
+        &run(directory.path(), "init b --cluster mixed --refound"),
+        EXIT_CONFLICT,
+        &["a second cluster"],
+    );
     assert!(run(directory.path(), "init b --cluster third --refound").status.success());
     assert!(run(directory.path(), "init b --cluster third").status.success());
 }

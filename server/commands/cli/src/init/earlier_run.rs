@@ -2,6 +2,7 @@
 //! cluster.
 
 use std::{
+    cmp::Reverse,
     fs,
     path::{Path, PathBuf},
 };
@@ -11,15 +12,20 @@ use tollgate_net::tls::authority::names_of;
 use tollgate_replica::storage::data_dir::ADMINISTRATOR_TOKEN;
 use toml::Spanned;
 
-use super::{Args, failure, node::CONFIG_FILE, write};
+use super::{
+    Args, failure,
+    node::{CONFIG_FILE, Node},
+    write,
+};
 use crate::{Code, Failure};
 
 /// Fails if the run would write files that the earlier nodes refuse, or that found a second cluster.
 pub fn ensure_is_continued(args: &Args) -> Result<(), Failure> {
     let directories = node_directories(&args.dir)?;
     let Some(first) = directories.first() else { return Ok(()) };
+    let mut is_renamed = false;
     for directory in &directories {
-        ensure_same_cluster(&directory.join(CONFIG_FILE), args)?;
+        is_renamed |= names_other_cluster(&directory.join(CONFIG_FILE), args)?;
     }
     for name in ["ca.pem", ADMINISTRATOR_TOKEN] {
         let file = args.dir.join(name);
@@ -31,7 +37,7 @@ pub fn ensure_is_continued(args: &Args) -> Result<(), Failure> {
     }
     let has_earlier_node =
         args.nodes.iter().any(|node| directories.contains(&args.dir.join(node.directory_name())));
-    if !has_earlier_node && !args.refound {
+    if !has_earlier_node && !is_renamed {
         let problem = format!("these hosts would found a second cluster beside that of {}", first.display());
         let advice =
             "To add or move nodes, name the present ones too. For another cluster, pass another --dir.";
@@ -40,17 +46,24 @@ pub fn ensure_is_continued(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes the name of the new cluster into each node's configuration, and keeps the rest of its text. Returns
-/// lines that say what it has changed.
-pub fn rename_cluster(args: &Args) -> Result<Vec<String>, Failure> {
+/// Writes the name and the peers of the new cluster into each node's configuration, and keeps the rest of its
+/// text. Returns lines that say what it has changed.
+pub fn refound(args: &Args) -> Result<Vec<String>, Failure> {
+    let new_name = toml::Value::from(args.cluster.as_str());
+    let new_peers = toml::Value::from(args.nodes.iter().map(Node::peer_address).collect::<Vec<_>>());
     let mut lines = Vec::new();
     for directory in node_directories(&args.dir)? {
         let file = directory.join(CONFIG_FILE);
-        let (mut text, name) = read_config(&file)?;
-        let Some(name) = name.filter(|name| *name.get_ref() != args.cluster) else { continue };
-        text.replace_range(name.span(), &toml::Value::from(args.cluster.as_str()).to_string());
+        let (mut text, Cluster { name, peers }) = read_config(&file)?;
+        let mut edits = Vec::from_iter(name.map(|name| (name.span(), &new_name)));
+        edits.extend(peers.map(|peers| (peers.span(), &new_peers)));
+        // Edit from the end, so that the other span stays valid.
+        edits.sort_by_key(|(span, _)| Reverse(span.start));
+        for (span, value) in edits {
+            text.replace_range(span, &value.to_string());
+        }
         write(&file, &text)?;
-        lines.push(format!("wrote the cluster's name into {}", file.display()));
+        lines.push(format!("wrote the cluster's name and peers into {}", file.display()));
     }
     Ok(lines)
 }
@@ -82,34 +95,39 @@ fn node_directories(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(directories)
 }
 
-/// Fails if a node's configuration names another cluster, whose nodes would refuse the new certificates.
-fn ensure_same_cluster(config_file: &Path, args: &Args) -> Result<(), Failure> {
-    let (_, name) = read_config(config_file)?;
-    match name.map(Spanned::into_inner) {
-        Some(name) if name != args.cluster && !args.refound => {
-            let problem =
-                format!("{} is for the cluster {name}, not {}", config_file.display(), args.cluster);
-            let advice = "Pass that name with --cluster. To found a new cluster in its place, as for a restore, \
-                          add --refound.";
-            Err(Failure::with_code(Code::Conflict, problem).advise(advice))
-        }
-        _ => Ok(()),
+/// Whether a node's configuration names another cluster. Without `--refound`, that is an error, because its
+/// nodes would refuse the new certificates.
+fn names_other_cluster(config_file: &Path, args: &Args) -> Result<bool, Failure> {
+    let (_, cluster) = read_config(config_file)?;
+    let Some(name) = cluster.name.map(Spanned::into_inner).filter(|name| *name != args.cluster) else {
+        return Ok(false);
+    };
+    if args.refound {
+        return Ok(true);
     }
+    let problem = format!("{} is for the cluster {name}, not {}", config_file.display(), args.cluster);
+    let advice = "Pass that name with --cluster. For a cluster beside it, pass another --dir. To found a new \
+                  cluster in its place, as for a restore, add --refound.";
+    Err(Failure::with_code(Code::Conflict, problem).advise(advice))
 }
 
-/// Returns the text of a node's configuration, and the name of the cluster in it.
-fn read_config(file: &Path) -> Result<(String, Option<Spanned<String>>), Failure> {
+/// The settings that identify a cluster, with their places in the text of a node's configuration.
+#[derive(Default, Deserialize)]
+struct Cluster {
+    name: Option<Spanned<String>>,
+    peers: Option<Spanned<Vec<String>>>,
+}
+
+/// Returns the text of a node's configuration, and its cluster.
+fn read_config(file: &Path) -> Result<(String, Cluster), Failure> {
     #[derive(Deserialize)]
     struct Config {
-        cluster: Option<Cluster>,
-    }
-    #[derive(Deserialize)]
-    struct Cluster {
-        name: Option<Spanned<String>>,
+        #[serde(default)]
+        cluster: Cluster,
     }
 
     let text = fs::read_to_string(file).map_err(|error| failure("read", file, &error))?;
     let config: Config =
         toml::from_str(&text).map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
-    Ok((text, config.cluster.and_then(|cluster| cluster.name)))
+    Ok((text, config.cluster))
 }

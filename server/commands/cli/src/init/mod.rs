@@ -37,7 +37,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME", default_value = "tollgate", value_parser = cluster_name)]
     cluster: String,
     /// Prepares a new cluster in place of the earlier one, as for a restore: writes the name in --cluster
-    /// into each configuration, and keeps the authority and the administrator's token.
+    /// and the new peers into each configuration, and keeps the authority and the administrator's token.
     #[arg(long, requires = "cluster")]
     refound: bool,
     /// A further name in every node's certificate, such as a load balancer's. Repeat for each. A renewal
@@ -67,7 +67,7 @@ pub fn run(mut args: Args) -> Result<ExitCode, Failure> {
     let certificates: Vec<Issued> =
         args.nodes.iter().map(|node| issue_certificate(&args, node)).collect::<Result<_, _>>()?;
     if args.refound {
-        lines.extend(earlier_run::rename_cluster(&args)?);
+        lines.extend(earlier_run::refound(&args)?);
     }
     let token_file = args.dir.join(ADMINISTRATOR_TOKEN);
     let token = format!("{}\n", secret::generate());

@@ -181,7 +181,7 @@ plaintext = true
         )
     }
 
-    fn peer_address(&self) -> String {
+    pub fn peer_address(&self) -> String {
         format!("{}:{}", self.host, self.client_port + 1)
     }
 
