@@ -39,6 +39,8 @@ pub struct SyncTimer {
     running_since_tick: Option<u64>,
     last_ticks: Option<u64>,
     slow_for: Nanos,
+    /// The number of slow fsyncs that have ended since the last fast one.
+    slow_count: u64,
     idle_for: Nanos,
     checked_at: Nanos,
 }
@@ -53,8 +55,11 @@ impl SyncTimer {
     /// Records that the running fsync has ended.
     pub fn end(&mut self, tick: u64) {
         self.last_ticks = self.running_since_tick.take().map(|began| tick - began).or(self.last_ticks);
-        if !self.time(tick).is_some_and(SyncTime::is_slow) {
+        if self.time(tick).is_some_and(SyncTime::is_slow) {
+            self.slow_count += 1;
+        } else {
             self.slow_for = Nanos::ZERO;
+            self.slow_count = 0;
         }
     }
 
@@ -85,7 +90,11 @@ impl SyncTimer {
     /// `None` if the node has not written for minutes.
     pub fn time(&self, tick: u64) -> Option<SyncTime> {
         let running = self.running_since_tick.map(|began| tick - began);
-        Some(SyncTime { ticks: running.max(self.last_ticks)?, stays_slow: self.slow_for >= LASTS_AFTER })
+        // One long fsync that has ended may have been a hiccup, and an idle node has no later one to show
+        // that.
+        let is_hiccup = self.slow_count == 1 && running.is_none();
+        let stays_slow = self.slow_for >= LASTS_AFTER && !is_hiccup;
+        Some(SyncTime { ticks: running.max(self.last_ticks)?, stays_slow })
     }
 }
 
@@ -127,6 +136,17 @@ mod tests {
         assert!(disk.stays_slow_after(1, 40));
         assert!(!disk.stays_slow_after(1, 0));
         assert!(!disk.stays_slow_after(2, 40));
+    }
+
+    #[test]
+    fn one_long_fsync_counts_only_while_it_runs() {
+        let mut disk = Disk::default();
+        disk.timer.begin(disk.tick);
+        disk.wait(200);
+        assert!(disk.timer.time(disk.tick).unwrap().stays_slow);
+        disk.timer.end(disk.tick);
+        assert!(!disk.timer.time(disk.tick).unwrap().stays_slow);
+        assert!(disk.stays_slow_after(1, 200));
     }
 
     #[test]

@@ -72,7 +72,8 @@ impl<C> ReplicaState<C> {
         let health = self.health_of(id);
         let progress = self.raw.raft.prs().get(id);
         let needs_snapshot = progress.is_some_and(|progress| progress.state == ProgressState::Snapshot);
-        let lags = self.lags.get(&id).is_some_and(|lag| lag.ticks(self.ticks) > ELECTION_TICKS as u64);
+        // Under load, a lag covers two of the follower's fsyncs, and each may take up to an election timeout.
+        let lags = self.lags.get(&id).is_some_and(|lag| lag.ticks(self.ticks) > 2 * ELECTION_TICKS as u64);
         // In an idle cluster, no later fsync could show that a slow one was an exception.
         let is_busy = self.writes.sync_timer.is_busy();
         let has_slow_disk =
