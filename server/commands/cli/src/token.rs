@@ -30,7 +30,7 @@ pub enum Command {
 pub struct CreateArgs {
     /// The token's name: lower-case letters, digits, `_` and `-`.
     name: String,
-    /// The resources that the token covers, such as `acme/**`. `*` matches one segment of a name, and a final
+    /// The resources that the token covers, such as `*/acme`. `*` matches one segment of a name, and a final
     /// `**` matches all remaining segments. Repeat for more, or separate with commas.
     #[arg(long = "resource", value_name = "PATTERN", value_delimiter = ',', required = true)]
     resources: Vec<String>,
