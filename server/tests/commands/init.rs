@@ -203,6 +203,11 @@ fn refounding_changes_only_the_name_the_peers_and_the_certificates() {
         assert!(read(&format!("{node}/tollgate.toml")).contains(r#"peers = ["a:7601", "x:7601", "y:7601"]"#));
     }
 
+    // A cluster that keeps its name may be running, so it keeps its peers too.
+    let config = read("a/tollgate.toml");
+    assert!(run(directory.path(), "init a z --cluster mixed --refound").status.success());
+    assert_eq!(read("a/tollgate.toml"), config);
+
     // The old machines may all be lost, but the new cluster then needs a name of its own.
     assert_fails(
         &run(directory.path(), "init b --cluster mixed --refound"),

@@ -55,7 +55,8 @@ pub fn refound(args: &Args) -> Result<Vec<String>, Failure> {
     for directory in node_directories(&args.dir)? {
         let file = directory.join(CONFIG_FILE);
         let (mut text, Cluster { name, peers }) = read_config(&file)?;
-        let mut edits = Vec::from_iter(name.map(|name| (name.span(), &new_name)));
+        let Some(name) = name.filter(|name| *name.get_ref() != args.cluster) else { continue };
+        let mut edits = vec![(name.span(), &new_name)];
         edits.extend(peers.map(|peers| (peers.span(), &new_peers)));
         // Edit from the end, so that the other span stays valid.
         edits.sort_by_key(|(span, _)| Reverse(span.start));
