@@ -222,9 +222,7 @@ fn advice_on_conflict(reason: &str) -> Option<&'static str> {
             Some("The resource has changed since you read it. Read it again before you retry.")
         }
         "REQUEST_ID_REUSED" => Some("Use a new --request-id for each different request."),
-        "PAUSED_FOR_LONGER" => Some(
-            "Nothing was changed. To shorten that pause on purpose, add --replace. At a template's key, that also replaces each instance's pause of the key.",
-        ),
+        "PAUSED_FOR_LONGER" => Some("Nothing was changed. To shorten that pause on purpose, add --replace."),
         "QUORUM_LOST" => {
             Some("Nothing was changed. `tollgate cluster status` shows which nodes can be reached.")
         }

@@ -33,7 +33,8 @@ pub struct Pausing {
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 
-    /// Replace an operator's pause even if it ends later. Without this option, the command then fails.
+    /// Replace an operator's pause even if it ends later. Without this option, the command then fails. For a
+    /// template's key, this also replaces each instance's pause of that key.
     #[arg(long)]
     replace: bool,
 }
