@@ -243,7 +243,7 @@ impl Gateway for Tollgate {
         let mut ready: Vec<_> = self.rejected.drain(..).map(|call| (call, WaitResult::TimedOut)).collect();
         // Grants are applied at once here, so no resource ever has a proposal in flight.
         let may_propose = |_: &ResourceName| true;
-        let state_ahead = |_: &ResourceName| None::<Limiter>;
+        let state_ahead = |_: &ResourceName| None;
         for request in
             self.queue.dequeue(&self.limiter, queue_time(now), &may_propose, &state_ahead, usize::MAX)
         {
