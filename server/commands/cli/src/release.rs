@@ -106,7 +106,7 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
 impl Args {
     /// Whether an option states something that only the call's worker knows.
     fn describes_call(&self) -> bool {
-        let has_outcome = self.outcome.is_some();
+        let has_outcome = !matches!(self.outcome, None | Some(Ended::Unknown));
         let is_unanswered = self.unanswered || self.interrupted || self.stream_closed;
         has_outcome
             || is_unanswered
