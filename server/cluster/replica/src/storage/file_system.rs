@@ -3,7 +3,7 @@
 //! raft-engine's own errors name neither the file nor the system's error, and it panics if an fsync fails. So
 //! a failed fsync is hidden from raft-engine, and [`LogFileSystem::check`] reports it when the engine's call
 //! has returned. Until then, the engine believes that its data is durable. It must not act on that, as by
-//! deleting a file that it has just copied, so every later change fails.
+//! deleting a file that it has just copied, so no later change takes effect.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -126,6 +126,10 @@ impl LogFile {
 
 impl Handle for LogFile {
     fn truncate(&self, length: usize) -> io::Result<()> {
+        // The engine truncates its file when it closes. It would log a failure after the real cause.
+        if self.system.0.lock().has_failed_sync {
+            return Ok(());
+        }
         self.system.change(&self.path, || self.file.set_len(length as u64))
     }
 
@@ -230,7 +234,8 @@ mod tests {
         // Linux cannot sync this device.
         let unsyncable = system.open("/dev/null", Permission::ReadWrite).unwrap();
         unsyncable.sync().expect("raft-engine would panic");
-        assert!(system.delete(&old).is_err() && writer.truncate(0).is_err() && writer.write(b"x").is_err());
+        assert!(system.delete(&old).is_err() && writer.write(b"x").is_err());
+        writer.truncate(0).expect("raft-engine would log this");
         assert!(system.create(directory.path().join("new")).is_err());
         assert_eq!(fs::read(&old).unwrap(), b"entries");
 
