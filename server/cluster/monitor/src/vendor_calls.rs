@@ -26,7 +26,7 @@ pub struct EndedVendorCall {
     pub held_for: Option<Nanos>,
 }
 
-/// What one log entry says about vendor calls and their permits.
+/// The vendor calls and the returned permits of one log entry.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct EntryCalls {
     /// The calls whose outcomes the entry reports.

@@ -78,7 +78,7 @@ pub struct Scheduler<C> {
     controller: Controller,
 }
 
-/// What the scheduler reads of its node, at one moment.
+/// The node's applied state and its time, at one moment.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     /// The applied state. It lacks the batches in flight.
@@ -146,7 +146,7 @@ impl<C> Scheduler<C> {
 }
 
 impl Context<'_> {
-    /// The same state at another time.
+    /// Returns this context with another time.
     fn at(self, now: QueueTime) -> Self {
         Context { now, ..self }
     }

@@ -20,7 +20,7 @@ pub const STORAGE_FULL: &str = "Nothing is granted, because the leader has less 
 pub(crate) const STALL_ADVICE: &str = "It applies no new log entries, so the cluster cannot count on it. Check its disk and its \
                                        log before you restart any other node.";
 
-/// What a very slow disk means, and what to do.
+/// The danger of a very slow disk, and its remedy.
 pub(crate) const SLOW_DISK_ADVICE: &str = "A quorum that needs this node grants no permits, so repair or replace its disk \
                                            before you restart any other node.";
 

@@ -1,4 +1,4 @@
-//! What a log entry has done.
+//! The events that applying a log entry returns.
 
 use crate::{
     limits::UncountedLimit,

@@ -315,7 +315,7 @@ impl Availability {
         later_ending(&self.pause, &self.template_pause)
     }
 
-    /// What the last `pause` command for the key has stored. An empty key means the whole resource.
+    /// The pause that the last `pause` command for the key has stored. An empty key means the whole resource.
     fn commanded_pause(&self, key: &Label) -> &Option<PausedUntil> {
         if key.is_empty() { &self.pause } else { self.keys.get(key).map_or(&None, |of_key| &of_key.pause) }
     }

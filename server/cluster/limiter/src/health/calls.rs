@@ -1,4 +1,4 @@
-//! What the course of a permit asks of health, and reports to it. `feedback/` takes the call's outcome.
+//! Checks whether a call may pass, and records its grant. `feedback/` takes the call's outcome.
 //!
 //! A call must pass two gates: that of its API key, and that of the groups of calls that it belongs to. For
 //! example, a 429 for a search may shut the gate for all searches, while the key's gate stays open.

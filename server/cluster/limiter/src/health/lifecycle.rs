@@ -1,4 +1,4 @@
-//! What becomes of a resource's health when the catalog redefines, instantiates, removes or restores it.
+//! Updates a resource's health when the catalog redefines, instantiates, removes or restores it.
 
 use std::collections::BTreeSet;
 

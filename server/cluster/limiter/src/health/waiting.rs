@@ -38,8 +38,8 @@ impl Health {
         groups
     }
 
-    /// The groups whose requests may pass sooner after news about this call: those that wait for a circuit
-    /// breaker's test call, and with `changes_pace` also those that are slowed down.
+    /// The groups whose requests may pass sooner after news about this call: the groups that wait for a
+    /// circuit breaker's test call, and with `changes_pace` also the groups that are slowed down.
     pub(crate) fn groups_freed_by(&self, caller: &CallLabels, changes_pace: bool) -> Vec<CallScope> {
         let key = caller.key;
         let mut groups = Vec::new();

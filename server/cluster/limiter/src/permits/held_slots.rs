@@ -1,4 +1,4 @@
-//! Lists who holds the slots of a limit, and frees those that an operator resets.
+//! Lists the holders of a limit's slots, and frees the slots that an operator resets.
 
 use super::{silence::free_silent_slots, unanswered::free_kept_slots};
 use crate::{

@@ -146,7 +146,7 @@ impl Permits {
     }
 }
 
-/// What one resource knows of its permits.
+/// One resource's counts and records of its permits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResourcePermits {
     /// Permits that hold slots under a lease.

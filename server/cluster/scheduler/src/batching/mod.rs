@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl<C> Scheduler<C> {
-    /// Tells the waiting queue the time, which can jump. Call this before [`Scheduler::has_work`].
+    /// Sets the waiting queue's time, which can jump. Call this before [`Scheduler::has_work`].
     pub fn set_time(&mut self, now: QueueTime) {
         self.requests.waiting.set_now(now);
     }
@@ -115,7 +115,7 @@ impl<C> Scheduler<C> {
                 }
                 (command, None) => {
                     self.offer_freed_slots(&command, batch, context.limiter);
-                    // Of the leader's own commands, the audit log records only this one.
+                    // `CloseCluster` is the leader's only command that the audit log records.
                     let actor = matches!(command, Command::CloseCluster).then(|| Identity::Cluster.into());
                     batch.push(command, None, actor);
                 }

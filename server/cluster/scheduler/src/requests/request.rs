@@ -1,4 +1,4 @@
-//! What the scheduler knows about one request, apart from its command and its stage.
+//! A request's token, worker, attempt and wait.
 
 use tollgate_history::audit::Actor;
 use tollgate_limiter::{JobId, Nanos, SessionId, TokenId};
@@ -59,12 +59,12 @@ impl Request {
 
     /// The request's team, if the request may wait.
     pub fn team_if_may_wait(&self) -> Option<TokenId> {
-        self.team.filter(|_| self.may_wait())
+        if self.may_wait() { self.team } else { None }
     }
 
     /// The request's worker, if the request may wait.
     pub fn worker_if_may_wait(&self) -> Option<&Worker> {
-        self.worker.as_ref().filter(|_| self.may_wait())
+        if self.may_wait() { self.worker.as_ref() } else { None }
     }
 
     /// The request's job, if it has named one, and its `max_wait`.

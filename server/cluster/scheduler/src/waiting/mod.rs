@@ -142,7 +142,7 @@ impl<C> Scheduler<C> {
     pub(crate) fn end_wait(&mut self, open: OpenAcquire, result: CommandResult, context: Context<'_>) {
         self.requests[&open.ticket].count_wait(context.now.monotonic);
         if result.is_err() && context.limiter.view().missing_instance(&open.acquire).is_some() {
-            // The request's instance has been removed meanwhile. Proposing the request creates it again.
+            // The request's instance was removed during the wait. Proposing the request creates it again.
             self.requests.return_to_command_queue(open);
         } else {
             self.answer(open, Box::new(result), context);

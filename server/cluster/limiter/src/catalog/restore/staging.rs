@@ -127,7 +127,7 @@ impl Staging {
         let unknown_for = self.account_for_later_use(&mut state, head, version, now);
         self.use_unknown_for = self.use_unknown_for.max(unknown_for);
 
-        // Let no call pass until those that could not be debited no longer count.
+        // Let no call pass until the calls that could not be debited no longer count.
         let closed_for = if self.allows_for_later_use { unknown_for } else { Nanos::ZERO };
         let clock_lead = self.began.cluster.since(old_cluster_now);
         state.health.on_restore(clock_lead, closed_for, state.origin.instance.is_some(), now.cluster);

@@ -20,7 +20,7 @@ use crate::{
     permits::OpenCalls,
 };
 
-/// What follows from an outcome for its permit.
+/// The effects of a call's outcome on its permit.
 pub(crate) struct Verdict {
     /// Whether the client may retry the call.
     pub retries: Retries,

@@ -40,7 +40,7 @@ const LATE_FOR: Nanos = Nanos::from_secs(60);
 /// their permits lose no throughput.
 const SCORE_PER_LATE_RETURN: u32 = 10;
 
-/// What a resource knows of the delays between grants and the arrival of their calls.
+/// A resource's record of the delays between grants and the arrival of their calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Arrivals {
     late_consumers: LateConsumers,

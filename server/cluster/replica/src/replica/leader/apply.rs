@@ -1,4 +1,4 @@
-//! What the leader adds to applying a log entry: it shows the entry to the scheduler and the monitor, and
+//! Applies a log entry on the leader, which also shows the entry to the scheduler and the monitor, and
 //! replies to the callers.
 
 use raft::eraftpb::Entry as RaftEntry;

@@ -126,7 +126,7 @@ impl<C> Leader<C> {
     }
 }
 
-/// Gives the operations of a call their defined spelling, and reports those that are unknown.
+/// Gives the operations of a call their defined spelling, and reports the unknown operations.
 fn normalise_operation_names<C>(node: &mut ReplicaState<C>, call: &mut Call) {
     let names = OperationNames::new(node.machine.limiter(), &node.config.default_labels);
     let unknown = match call {

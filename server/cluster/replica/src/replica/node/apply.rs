@@ -48,7 +48,7 @@ impl EntryKind {
 /// The outcome of an entry with limiter commands.
 #[must_use = "pass it to `Node::finish_commands`"]
 pub struct AppliedCommands {
-    /// What the commands have done, with the result of each.
+    /// The entry's events, with the result of each command.
     pub events: Events,
     /// The result of each registration of a member's data directory.
     pub registered: Vec<Registered>,

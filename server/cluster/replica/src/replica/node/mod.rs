@@ -164,7 +164,7 @@ impl<C> ReplicaState<C> {
         QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) }
     }
 
-    /// What the scheduler reads of this node.
+    /// This node's state and time, for the scheduler.
     pub fn context(&self, now: QueueTime) -> Context<'_> {
         Context {
             limiter: self.machine.limiter(),
