@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import fcntl
 import itertools
 import json
 import os
@@ -21,8 +22,8 @@ class Browser:
         self.profile = tempfile.mkdtemp(prefix="tollgate-browser-")
         to_read, self.commands = os.pipe()
         self.answers, to_write = os.pipe()
-        # The protocol is spoken on the descriptors 3 and 4. First they go where nothing is in the way.
-        high_read, high_write = (os.dup2(end, 100 + place) for place, end in enumerate((to_read, to_write)))
+        # The protocol is spoken on the descriptors 3 and 4. First the pipes get free descriptors above those.
+        high_read, high_write = (fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, 5) for end in (to_read, to_write))
         script = f'exec 3<&{high_read} 4>&{high_write}; exec "$@"'
         options = ["--headless=new", "--disable-gpu", "--disable-dev-shm-usage", "--remote-debugging-pipe"]
         options += ["--no-sandbox"] if os.geteuid() == 0 else []  # Chromium's sandbox does not start as root.
