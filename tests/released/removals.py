@@ -1,9 +1,9 @@
 """Reads the removals that the changelog announces since the last release.
 
-A removal is a bullet under "Before you upgrade". Its first sentence has the names in backticks, and ends with "is gone" or
-"are gone". A further sentence gives the upgrade step:
+A removal is a bullet under "Before you upgrade", which begins with whom it concerns. Its first sentence then has the names in
+backticks, and ends with "is gone" or "are gone". A further sentence gives the upgrade step:
 
-    - `acquire --lease` and `Permit.isHeld` are gone. Use ...
+    - **Scripts that run `acquire`:** `acquire --lease` and `Permit.isHeld` are gone. Use ...
 
 A name covers each line of a surface that has the name's words in that order.
 """
@@ -20,7 +20,7 @@ def announced(changelog: str) -> list[str]:
     """The names of the announced removals."""
     unreleased, _ = re.split(rf"^## {re.escape(LAST_VERSION)}\b", changelog, flags=re.M)
     steps = "".join(re.findall(r"^### Before you upgrade\n(.*?)(?=^#|\Z)", unreleased, re.M | re.S))
-    subjects = re.findall(r"^- ((?:(?!\. ).)*) (?:is|are) gone\. \S", steps, re.M)
+    subjects = re.findall(r"^- \*\*.+?:\*\* ((?:(?!\. ).)*) (?:is|are) gone\. \S", steps, re.M)
     return [name for subject in subjects for name in re.findall(r"`([^`]+)`", subject) if words(name)]
 
 

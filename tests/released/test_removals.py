@@ -5,7 +5,8 @@ import pytest
 from harness import LAST_VERSION
 from removals import assert_announced, unannounced
 
-REMOVAL = "- `acquire --lease` and `Permit.UsableFor` are gone. Use something else.\n"
+STEP = "- **Scripts that run `acquire`:**"
+REMOVAL = f"{STEP} `acquire --lease` and `Permit.UsableFor` are gone. Use something else.\n"
 GONE = ["command acquire --lease", "command acquire --lease by TOLLGATE_LEASE", "func (*Permit) UsableFor() time.Duration"]
 
 
@@ -25,8 +26,8 @@ def test_a_removal_with_its_step_covers_only_what_it_names() -> None:
         pytest.param(changelog(), id="not named"),
         pytest.param(changelog(steps=REMOVAL.replace(" Use something else.", "")), id="no step"),
         pytest.param(changelog(steps=REMOVAL.replace("gone", "faster")), id="only mentioned"),
-        pytest.param(changelog(steps="- `--wait` is gone. Use `acquire --lease`, whose bound is gone. Or not.\n"), id="in the step"),
-        pytest.param(changelog(steps="- `*` is gone. Use something else.\n"), id="a name without words"),
+        pytest.param(changelog(steps=f"{STEP} `--wait` is gone. Use `acquire --lease`, whose bound is gone. Or not.\n"), id="in the step"),
+        pytest.param(changelog(steps=f"{STEP} `*` is gone. Use something else.\n"), id="a name without words"),
         pytest.param(changelog(features=REMOVAL), id="not among the steps"),
         pytest.param(changelog(released_steps=REMOVAL), id="in an earlier release"),
     ],
