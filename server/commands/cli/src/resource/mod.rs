@@ -68,7 +68,8 @@ pub enum Command {
     /// Held slots and your own pauses stay.
     ///
     /// If --limit names a concurrency limit, it only frees the slots of calls that were released without a
-    /// response, or whose lease has ended. Do that if you know that the vendor has stopped working on them.
+    /// response, whose lease has ended, or whose worker's heartbeats have stopped. Do that if you know that
+    /// the vendor has stopped working on them.
     Reset(reset::Args),
     /// Drains, disables or reactivates a key.
     Key(availability::KeyChange),
