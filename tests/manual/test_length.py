@@ -8,15 +8,15 @@ import pytest
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 GENERATED = {f"reference/{name}.md" for name in ("commands", "errors", "grpc", "metrics", "presets", "settings")}
 
-# The most words for each section of the contents, as `wc -w` counts them.
+# The most words for each section of the contents, as `wc -w` counts them. The sum stays within the 62,473 words of 0.11.0.
 WORDS_MAX = {
     "The Tollgate manual": 1_750,
-    "Permits in your code": 8_750,
-    "Run the cluster": 12_850,
-    "Reference of the cluster": 13_600,
-    "The proxy": 13_800,
-    "Deferred calls and imports": 5_000,
-    "For contributors": 6_800,
+    "Permits in your code": 8_710,
+    "Run the cluster": 12_830,
+    "Reference of the cluster": 13_620,
+    "The proxy": 13_745,
+    "Deferred calls and imports": 4_995,
+    "For contributors": 6_820,
 }
 
 
