@@ -95,15 +95,18 @@ def in_batches(acquire: Method, calls: int) -> Method:
 
 
 @contextmanager
-def floor(cluster: Cluster, real: Method) -> Iterator[Method]:
-    """A bare tonic server that repeats the answer of the real method. `floor.rs` defines what it reads from standard input."""
+def floor(cluster: Cluster, real: Method) -> Iterator[tuple[Method, int]]:
+    """A bare tonic server that repeats the answer of the real method, and its process id.
+
+    `floor.rs` defines what it reads from standard input.
+    """
     answer = http(real.address, real.path, real.request)
     command = [str(cluster.program), "bench-floor"]
     with stopping(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)) as process:
         assert process.stdin
         assert process.stdout
         process.stdin.write(with_length(field(1, field(2, answer))))
-        yield Method(process.stdout.readline().decode().strip(), real.path, real.request, count=None)
+        yield Method(process.stdout.readline().decode().strip(), real.path, real.request, count=None), process.pid
 
 
 def metric(address: str, name: str) -> float:

@@ -39,18 +39,17 @@ class Load:
 
     send: Callable[[int], float]
     """Sends this many calls, a multiple of `IN_FLIGHT`. Returns the seconds that they took, by the generator's clock."""
-    count: Callable[[], float]
-    """The server's own count of grants or writes."""
+    count: Callable[[], float] | None
+    """The server's own count of grants or writes. The floor has none, because it decides nothing."""
     rate: float = 5_000
     """Calls a second in the last run."""
 
     def run(self) -> tuple[int, float]:
         """Loads the system for about a second. Returns the number of calls and the seconds that they took."""
         calls = IN_FLIGHT * ceil(self.rate / IN_FLIGHT)
-        before = self.count()
+        before = self.count() if self.count else 0
         seconds = self.send(calls)
-        granted = self.count() - before
-        if granted != calls:
+        if self.count and (granted := self.count() - before) != calls:
             raise InvalidRun(f"{calls} calls were sent, but {granted:.0f} were granted or written")
         self.rate = calls / seconds
         return calls, seconds

@@ -1,4 +1,4 @@
-"""Compares Tollgate with other systems of as many nodes. They take turns, a second each, under the same load."""
+"""Compares Tollgate with other systems of as many nodes, and with a bare gRPC server. They take turns under the same load."""
 
 import resource
 from collections.abc import Callable
@@ -50,6 +50,7 @@ GENERATOR_SHARE_MAX = 0.8
 
 # The least ratio of Tollgate's throughput to a peer's, on two cores.
 TARGETS = {"Valkey": 1.2, "throttlecrab": 0.8}
+FLOOR_TARGETS = {SINGLE: 0.8, MULTIPLEXED: 0.6}
 
 
 def compare(build: Build, rounds: int) -> int:
@@ -59,9 +60,14 @@ def compare(build: Build, rounds: int) -> int:
     print(f"{IN_FLIGHT} calls in flight for one counter, medians of {rounds} rounds.\n")
     figures = ["calls a second", "Tollgate / system", "target"]
     processors = ["processor time a call, receiving node", "load generator, of a core", "stolen, idle"]
-    print_head("nodes", "calls", "system", "", *figures, *processors)
+    head = ["nodes", "calls", "system", "", *figures, *processors]
+    print_head(*head)
     for comparison in COMPARISONS:
         compare_throughput(build, comparison, rounds)
+    print()
+    print_head(*head)
+    for shape in FLOOR_TARGETS:
+        compare_with_floor(build, shape, rounds)
     print()
     crash.compare(build)
     return 0
@@ -80,18 +86,32 @@ def compare_throughput(build: Build, comparison: Comparison, rounds: int) -> Non
                 running[name] = system
             except (Unavailable, InvalidRun, OSError) as error:
                 print_row(nodes, shape, name, f"left out: {error}")
-        sides = [partial(with_retries, name, partial(sample, system)) for name, system in running.items()]
-        alternate(sides, 1)  # Warms up.
-        before = processor_ticks()
-        results = alternate(sides, rounds)
-        shares = stolen_and_idle(before)
+        print_rows(nodes, shape, running, TARGETS, rounds)
+
+
+def compare_with_floor(build: Build, shape: Shape, rounds: int) -> None:
+    """Prints a row for three fresh nodes, and one for the floor."""
+    with ExitStack() as stack:
+        running = systems.tollgate_and_floor(stack, build, shape)
+        for name, system in running.items():
+            with_retries(name, system.load.run)
+        print_rows(3, shape, running, {"the floor": FLOOR_TARGETS[shape]}, rounds)
+
+
+def print_rows(nodes: int, shape: Shape, running: dict[str, systems.System], targets: dict[str, float], rounds: int) -> None:
+    """Loads the systems in turn, a second each, and compares each with the first."""
+    sides = [partial(with_retries, name, partial(sample, system)) for name, system in running.items()]
+    alternate(sides, 1)  # Warms up.
+    before = processor_ticks()
+    results = alternate(sides, rounds)
+    shares = stolen_and_idle(before)
 
     ours = [each.rate for each in results[0]]
     for (name, system), samples in zip(running.items(), results, strict=True):
         rates, costs, generator_shares = zip(*samples, strict=True)
         ratio = Ratio.of(ours, rates)
-        target = f"≥ {TARGETS[name]}: {verdict(ratio.median >= TARGETS[name])}" if name in TARGETS else ""
-        figures = [f"{median(rates):,.0f}", ratio if name in peers else "", target]
+        target = f"≥ {targets[name]}: {verdict(ratio.median >= targets[name])}" if name in targets else ""
+        figures = [f"{median(rates):,.0f}", "" if name == "Tollgate" else ratio, target]
         processors = [f"{median(costs) * 1e6:.1f} µs", describe_generator(median(generator_shares)), shares]
         print_row(nodes, shape, name, system.description, *figures, *processors)
 

@@ -68,7 +68,7 @@ def share_of_leader(cluster: Cluster, load: str, seconds: int) -> Figure:
 
 def by_h2load(cluster: Cluster, _load: str, seconds: int) -> Figure:
     leader = h2load.acquire_permit(cluster)
-    with h2load.floor(cluster, leader) as floor:
+    with h2load.floor(cluster, leader) as (floor, _):
         rates, floor_rates = alternate([leader.load, floor.load], seconds)
     ratio = Ratio.of(rates, floor_rates)
     return Figure(ratio.median, f"{median(rates):,.0f} a second: {ratio} of the floor")

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from cluster import Build, Cluster
 from gubernator import DAY_MS, KEY, start_members
-from h2load import Method, acquire_permit, field, in_batches, metric
+from h2load import Method, acquire_permit, field, floor, in_batches, metric
 from harness import InvalidRun, free_address, free_port, serving
 from install import PEERS, find, from_conda_forge, throttlecrab_from_crates_io
 from load import Load, Shape
@@ -28,11 +28,24 @@ class System(NamedTuple):
 
 def tollgate(stack: ExitStack, build: Build, nodes: int, shape: Shape) -> System:
     cluster = stack.enter_context(Cluster(build, nodes=nodes))
-    method = acquire_permit(cluster)
-    if shape.calls_per_message > 1:
-        method = in_batches(method, shape.calls_per_message)
     durability = "quorum and fsync" if nodes > 1 else "fsync"
-    return System(f"`{method.path.split('/')[-1]}`, {durability}", cluster.leader().process.pid, grpc_load(method, shape))
+    return permit_service(durability, cluster.leader().process.pid, acquire_permit(cluster), shape)
+
+
+def tollgate_and_floor(stack: ExitStack, build: Build, shape: Shape) -> dict[str, System]:
+    """Three nodes, and a bare gRPC server that gets the same requests and sends the same responses."""
+    cluster = stack.enter_context(Cluster(build))
+    real = acquire_permit(cluster)
+    bare, pid = stack.enter_context(floor(cluster, real))
+    return {
+        "Tollgate": permit_service("quorum and fsync", cluster.leader().process.pid, real, shape),
+        "the floor": permit_service("decides nothing", pid, bare, shape),
+    }
+
+
+def permit_service(description: str, pid: int, acquire: Method, shape: Shape) -> System:
+    method = in_batches(acquire, shape.calls_per_message) if shape.calls_per_message > 1 else acquire
+    return System(f"`{method.path.split('/')[-1]}`, {description}", pid, grpc_load(method, shape))
 
 
 def throttlecrab(stack: ExitStack, _directory: Path, shape: Shape) -> System:
@@ -122,7 +135,6 @@ def etcd(stack: ExitStack, directory: Path, shape: Shape) -> System:
 
 
 def grpc_load(method: Method, shape: Shape) -> Load:
-    assert method.count
     return Load(partial(method.send, shape), method.count)
 
 

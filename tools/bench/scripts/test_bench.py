@@ -18,7 +18,7 @@ from cores import Cost
 from figures import Ratio
 from h2load import elapsed_seconds, succeeded
 from harness import InvalidRun, Server, binary, free_port, run
-from load import BATCHED, IN_FLIGHT, Load
+from load import BATCHED, IN_FLIGHT, SINGLE, Load
 from meter import Cost as OperationCost
 from populations import POPULATIONS
 
@@ -126,6 +126,13 @@ def test_valkey_is_compared_both_ways(tmp_path: Path, capsys: pytest.CaptureFixt
             peers.compare_throughput(build, comparison, rounds=1)
     output = capsys.readouterr().out
     assert re.findall(r"\| 3 \| (\d+) a message.*\| Valkey \|.*\| [\d,]+ \| \*\*\d", output) == ["1", "64"], output
+
+
+@pytest.mark.skipif(not h2load.PROGRAM, reason=h2load.MISSING)
+def test_the_floor_gets_the_load_of_the_nodes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    peers.compare_with_floor(Build(binary(), tmp_path, free_port(count=30)), SINGLE, rounds=1)
+    output = capsys.readouterr().out
+    assert re.search(r"256 connections \| the floor \|.*\| [\d,]+ \| \*\*\d", output), output
 
 
 def test_killed_nodes_grant_the_quota_once(tmp_path: Path) -> None:
