@@ -20,7 +20,9 @@ pub fn drops_authorization(agent: &str) -> bool {
     // Slack's SDK begins with Python's version too, but uses `urllib`.
     let second_product = agent.split(' ').nth(1).unwrap_or_default();
     let is_aiohttp = agent.starts_with("Python/") && second_product.starts_with("aiohttp/");
-    is_fetch_of_node || is_aiohttp || DROPPING_AGENTS.split(", ").any(|known| agent.starts_with(known))
+    is_fetch_of_node
+        || is_aiohttp
+        || DROPPING_AGENTS.split(',').any(|known| agent.starts_with(known.trim_start()))
 }
 
 #[cfg(test)]

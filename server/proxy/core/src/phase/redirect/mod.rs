@@ -53,9 +53,9 @@ const SENT_FOR_DOWNLOADS: [HeaderName; 6] = [
 /// removed.
 pub fn must_follow(request: &Parts) -> bool {
     let drops_authorization =
-        agents::drops_authorization(text(&request.headers, "user-agent").unwrap_or_default());
+        || agents::drops_authorization(text(&request.headers, "user-agent").unwrap_or_default());
     let would_leak = leaks::has_token_outside_authorization(request)
-        || (!drops_authorization && leaks::has_token_in_authorization(&request.headers))
+        || (leaks::has_token_in_authorization(&request.headers) && !drops_authorization())
         || upload_url::is_signed(&request.uri);
     would_leak && !keeps_links(&request.headers)
 }
