@@ -1,6 +1,7 @@
 //! Parses session ids and heartbeats. A session identifies a worker. The worker sends heartbeats that list
 //! its permits, so that the leader can free their slots early if the worker dies.
 
+use http::HeaderName;
 use tollgate_definitions::message::{Fields, Invalid};
 use tollgate_limiter::SessionId;
 use tollgate_proto::v1;
@@ -9,17 +10,17 @@ use tonic::metadata::MetadataMap;
 
 use super::permit::parse_id;
 
-const SESSION: &str = "tollgate-session";
+static SESSION: HeaderName = HeaderName::from_static("tollgate-session");
 
 /// The most permits that a heartbeat can name.
 const PERMITS_MAX: usize = 10_000;
 
 /// Parses the session that a request names in its metadata.
 pub fn session(metadata: &MetadataMap) -> Result<Option<SessionId>, Invalid> {
-    let Some(value) = metadata.get(SESSION) else { return Ok(None) };
-    match SessionId::new(&String::from_utf8_lossy(value.as_encoded_bytes())) {
+    let Some(value) = metadata.as_ref().get(&SESSION) else { return Ok(None) };
+    match SessionId::new(&String::from_utf8_lossy(value.as_bytes())) {
         Ok(session) => Ok(Some(session)),
-        Err(problem) => Err(Invalid::field(SESSION, problem)),
+        Err(problem) => Err(Invalid::field(SESSION.as_str(), problem)),
     }
 }
 

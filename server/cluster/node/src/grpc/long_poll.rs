@@ -6,6 +6,7 @@
 
 use std::{num::NonZeroU32, time::Duration};
 
+use http::HeaderName;
 use tokio::time::{sleep, timeout};
 use tollgate_definitions::message::Invalid;
 use tollgate_limiter::Nanos;
@@ -28,16 +29,16 @@ const PLACE_KEPT_FOR: Duration = Duration::from_secs(2);
 /// Even the shortest poll waits this long for a definition, so that it does not fail at a healthy node.
 const DEFINITION_WAIT_MIN: Duration = Duration::from_millis(250);
 
-const LENGTH_MS: &str = "tollgate-long-poll-ms";
+static LENGTH_MS: HeaderName = HeaderName::from_static("tollgate-long-poll-ms");
 
 /// The length of the poll, if the request is one.
 pub(super) fn length(
     metadata: &MetadataMap,
     request: &v1::AcquirePermitRequest,
 ) -> Result<Option<Duration>, Invalid> {
-    let Some(value) = metadata.get(LENGTH_MS) else { return Ok(None) };
+    let Some(value) = metadata.as_ref().get(&LENGTH_MS) else { return Ok(None) };
     let Some(millis) = value.to_str().ok().and_then(|text| text.parse::<NonZeroU32>().ok()) else {
-        return Err(Invalid::field(LENGTH_MS, "must be a positive number of milliseconds"));
+        return Err(Invalid::field(LENGTH_MS.as_str(), "must be a positive number of milliseconds"));
     };
     if request.request_id.is_empty() {
         return Err(Invalid::field(

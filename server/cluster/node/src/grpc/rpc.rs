@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderName, HeaderValue};
 use tollgate_net::grpc::code_name;
-use tonic::{
-    Code, Response, Status,
-    metadata::{Ascii, MetadataMap, MetadataValue},
-};
+use tonic::{Code, Response, Status, metadata::MetadataMap};
 
 use crate::{metrics::CallLabels, node::Node, status::ApiError};
 
@@ -31,10 +29,14 @@ const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(100);
 const DENIAL_MARGIN_MIN: Duration = Duration::from_millis(10);
 const DENIAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 
+// Every call uses these keys. As strings, they would be parsed each time.
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const PREVIOUS_ATTEMPTS: HeaderName = HeaderName::from_static("grpc-previous-rpc-attempts");
+
 // The keys of the response metadata that names the leader's address, its id and its Raft term.
-const LEADER: &str = "tollgate-leader";
-const LEADER_ID: &str = "tollgate-leader-id";
-const TERM: &str = "tollgate-term";
+const LEADER: HeaderName = HeaderName::from_static("tollgate-leader");
+const LEADER_ID: HeaderName = HeaderName::from_static("tollgate-leader-id");
+const TERM: HeaderName = HeaderName::from_static("tollgate-term");
 
 /// Returns the time available for a call that does not queue: its `grpc-timeout`, less a margin for the
 /// response.
@@ -45,7 +47,7 @@ pub fn timeout(metadata: &MetadataMap) -> Duration {
 /// Returns the time available for a call that may queue for `max_wait`: its `grpc-timeout`, less a margin for
 /// the response.
 pub fn timeout_with_wait(metadata: &MetadataMap, max_wait: Duration) -> Duration {
-    let stated = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.to_str().ok()?));
+    let stated = metadata.as_ref().get(GRPC_TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?));
     let timeout = stated.map_or(TIMEOUT_DEFAULT + max_wait, |stated| stated.min(TIMEOUT_MAX));
     // Cap the margin at half the timeout, so that even a very short timeout leaves the leader time to decide
     // the call.
@@ -59,7 +61,7 @@ pub fn queue_wait_max(timeout: Duration) -> Duration {
 
 /// Returns how many times the client's gRPC library has already sent this call under its retry policy.
 pub fn previous_attempts(metadata: &MetadataMap) -> u32 {
-    let stated = metadata.get("grpc-previous-rpc-attempts");
+    let stated = metadata.as_ref().get(PREVIOUS_ATTEMPTS);
     stated.and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
@@ -93,27 +95,27 @@ pub fn finish_rpc<T>(
     match result {
         Ok(message) => {
             let mut response = Response::new(message);
-            add_leader_metadata(node, response.metadata_mut());
+            add_leader_metadata(node, response.metadata_mut().as_mut());
             Ok(response)
         }
         Err(failure) => {
             let mut status = failure.into_status();
-            add_leader_metadata(node, status.metadata_mut());
+            add_leader_metadata(node, status.metadata_mut().as_mut());
             Err(status)
         }
     }
 }
 
-fn add_leader_metadata(node: &Node, metadata: &mut MetadataMap) {
+fn add_leader_metadata(node: &Node, metadata: &mut HeaderMap) {
     let status = node.status.borrow();
     let Some(leader) = status.leader else { return };
-    metadata.insert(LEADER_ID, MetadataValue::<Ascii>::from(leader));
-    metadata.insert(TERM, MetadataValue::<Ascii>::from(status.term));
+    metadata.insert(LEADER_ID, HeaderValue::from(leader));
+    metadata.insert(TERM, HeaderValue::from(status.term));
 
     // Member addresses are validated, so they are always ASCII.
     if node.redirect_clients
         && let Some(member) = status.members.by_id.get(&leader)
-        && let Ok(address) = member.client_address.parse::<MetadataValue<Ascii>>()
+        && let Ok(address) = HeaderValue::from_str(&member.client_address)
     {
         metadata.insert(LEADER, address);
     }
