@@ -41,9 +41,9 @@ impl Simulation {
         match effect {
             // A node with an empty disk withholds its Raft messages while a peer claims that it was wiped.
             Effect::Send(_) if self.is_silenced(id) => {}
-            Effect::Send(message) => self.send_raft_message(id, message),
-            Effect::SendSnapshot { message, index } => self.send_snapshot(process, message, index),
-            Effect::Write(batch) => self.write_batch(process, batch),
+            Effect::Send(message) => self.send_raft_message(id, *message),
+            Effect::SendSnapshot { message, index } => self.send_snapshot(process, *message, index),
+            Effect::Write(batch) => self.write_batch(process, *batch),
             Effect::TakeSnapshot(machine) => self.begin_snapshot(process, &machine),
             // This answers the simulator's own request to transfer the leadership.
             Effect::Reply { caller: TRANSFER_CALL, .. } => self.on_transfer_reply(id),

@@ -81,11 +81,11 @@ impl Effects {
     /// Performs one action that the replica requested, such as a write or a reply.
     pub fn perform(&mut self, effect: Effect<ReplySender>, limiter: &Limiter) -> Result<(), Fatal> {
         match effect {
-            Effect::Send(message) => self.peers.send(message),
+            Effect::Send(message) => self.peers.send(*message),
             Effect::SendSnapshot { message, index } => {
-                self.peers.send_snapshot(message, self.snapshots.path(index));
+                self.peers.send_snapshot(*message, self.snapshots.path(index));
             }
-            Effect::Write(batch) => self.batches.send(batch).map_err(|_| Fatal::LogWriterGone)?,
+            Effect::Write(batch) => self.batches.send(*batch).map_err(|_| Fatal::LogWriterGone)?,
             Effect::TakeSnapshot(machine) => self.take_snapshot(*machine)?,
             Effect::Plan { planning, caller } => self.planner.plan(planning, caller),
             Effect::Reply { caller, result, about } => {

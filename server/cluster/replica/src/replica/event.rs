@@ -41,20 +41,22 @@ pub enum Event<C> {
 }
 
 /// An action that the driver performs for the replica. Effects must be performed in order.
+///
+/// Each reply is an effect, so the larger and rarer variants are boxed.
 #[derive(Debug)]
 pub enum Effect<C> {
     /// Send a Raft message to `message.to`.
-    Send(Message),
+    Send(Box<Message>),
     /// Send a snapshot to `message.to`. The message holds only the metadata, and the data is read from the
     /// snapshot file.
     SendSnapshot {
         /// A `MsgSnapshot`.
-        message: Message,
+        message: Box<Message>,
         /// The index of the last log entry that the snapshot covers, which identifies its file.
         index: u64,
     },
     /// Make this batch durable, after the batches before it, and report it as [`Event::Persisted`].
-    Write(WriteBatch),
+    Write(Box<WriteBatch>),
     /// Encode and store this copy of the replicated state in the background, and report it as
     /// [`Event::SnapshotSaved`].
     TakeSnapshot(Box<Machine>),

@@ -19,7 +19,7 @@ pub struct Exit<C> {
     /// cancelled in the waiting queue.
     pub waited: Nanos,
     /// The wait that the client had asked for.
-    pub wait: Option<Wait>,
+    pub wait: Option<Box<Wait>>,
 }
 
 /// How a request has ended.

@@ -37,19 +37,25 @@ pub struct Worker {
 pub struct WaitTimer {
     arrived_at: Nanos,
     ends_at: Nanos,
-    wait: Wait,
+    /// Boxed, to keep the rows of the requests that may not wait small.
+    wait: Box<Wait>,
 }
 
 impl WaitTimer {
     pub fn start(wait: Wait, now: Nanos) -> WaitTimer {
-        WaitTimer { arrived_at: now, ends_at: now + wait.left(), wait }
+        WaitTimer { arrived_at: now, ends_at: now + wait.left(), wait: Box::new(wait) }
     }
 }
 
 impl Request {
     /// The wait that the client has asked for.
     pub fn wait(&self) -> Option<&Wait> {
-        self.timer.as_ref().map(|timer| &timer.wait)
+        self.timer.as_ref().map(|timer| &*timer.wait)
+    }
+
+    /// Like [`Request::wait`], for a request that has ended.
+    pub fn into_wait(self) -> Option<Box<Wait>> {
+        self.timer.map(|timer| timer.wait)
     }
 
     /// Whether the client asked to wait.
@@ -76,11 +82,9 @@ impl Request {
     /// Whether this request follows the long poll `earlier`, given that both have the same request id. A poll
     /// counts as ended after half of its length, because it may have reached this node late.
     pub fn follows_long_poll(&self, earlier: &Request, now: Nanos) -> bool {
-        let Some(WaitTimer { arrived_at, wait: Wait { long_poll: Some(length), .. }, .. }) = earlier.timer
-        else {
-            return false;
-        };
-        self.worker == earlier.worker && now >= arrived_at + Nanos(length.0 / 2)
+        let Some(timer) = &earlier.timer else { return false };
+        let Some(length) = timer.wait.long_poll else { return false };
+        self.worker == earlier.worker && now >= timer.arrived_at + Nanos(length.0 / 2)
     }
 
     /// Whether this is a retry of a permit request that has already spent time waiting.

@@ -36,7 +36,7 @@ pub fn send<C>(node: &mut ReplicaState<C>, exit: Exit<C>, now: Nanos) {
                 result: &result,
                 waited,
                 may_wait: wait.is_some(),
-                asks_again: wait.is_some_and(|wait| wait.asks_again),
+                asks_again: wait.as_ref().is_some_and(|wait| wait.asks_again),
                 is_job: wait.is_some_and(|wait| wait.job.is_some()),
             };
             node.monitor.record_decision(&decided, node.machine.limiter(), now);

@@ -130,7 +130,7 @@ impl<C> ReplicaState<C> {
         });
         if needs_write {
             self.writes.sync_timer.begin(self.ticks);
-            self.effects.push(Effect::Write(batch));
+            self.effects.push(Effect::Write(Box::new(batch)));
         }
         // No write has become durable, but this `Ready` finishes at once if it needs no write and no earlier
         // write is pending.
@@ -169,16 +169,13 @@ impl<C> ReplicaState<C> {
         {
             let hard_state = Some(self.raw.raft.hard_state());
             // Raft does not wait for this write, so it needs no number.
-            self.effects.push(Effect::Write(WriteBatch {
-                compact: Some(log_start),
-                hard_state,
-                ..WriteBatch::default()
-            }));
+            let batch = WriteBatch { compact: Some(log_start), hard_state, ..WriteBatch::default() };
+            self.effects.push(Effect::Write(Box::new(batch)));
         }
     }
 
     fn send(&mut self, messages: Vec<Message>) {
-        for message in messages {
+        for message in messages.into_iter().map(Box::new) {
             let effect = match message.get_msg_type() {
                 MessageType::MsgSnapshot => {
                     self.record_snapshot_sent(message.to);

@@ -94,11 +94,11 @@ impl Cluster {
     fn perform(&mut self, id: NodeId, effect: Effect<CallNumber>) {
         let process = Process { id, starts: self.nodes[&id].starts };
         match effect {
-            Effect::Send(message) => self.send_raft_message(id, message),
-            Effect::SendSnapshot { message, index } => self.send_snapshot(id, message, index),
+            Effect::Send(message) => self.send_raft_message(id, *message),
+            Effect::SendSnapshot { message, index } => self.send_snapshot(id, *message, index),
             Effect::Write(batch) => {
                 let number = batch.number;
-                self.node_mut(id).disk.write_unsynced(batch);
+                self.node_mut(id).disk.write_unsynced(*batch);
                 let delay = 1 + self.random_below(4) + self.nodes[&id].write_delay_ms;
                 self.schedule(delay, Scheduled::Persisted(process, number));
             }
