@@ -163,6 +163,7 @@ pub const REQUIRED: &[&str] = &[
     "S11 operations on permits outside the token's scope",
     "S7 operations in the log",
     "S7 linearizable histories",
+    "S7 requests for unknown resources",
     "S8 applied entries",
     "S8 leaders",
     "S8 instances compared",

@@ -22,6 +22,7 @@
 //! | [`request_ids`] | S5: a repeated request gets its open permit; the id of an ended permit is decided anew | both |
 //! | [`revival`] | S6: a released or expired permit never becomes live again | both |
 //! | [`order`] | S7: the log respects the real-time order of operations | both |
+//! | [`missing_resources`] | S7: a resource is reported as unknown only while it has no definition | both |
 //! | [`agreement`] | S8: nodes agree on every entry; L5: and on the state after healing | log |
 //! | [`failures`] | S9: a definite failure or a denial has no effect | both |
 //! | [`queue_order`] | S10: requests are granted in order of priority and arrival; cancelled requests are not granted | both |
@@ -61,6 +62,7 @@ pub mod keys;
 mod late_calls;
 pub mod linearizable;
 pub mod log_steps;
+mod missing_resources;
 mod occupancy;
 pub mod order;
 pub mod queue_order;
@@ -178,6 +180,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("request_ids", request_ids::check),
     ("revival", revival::check),
     ("order", order::check),
+    ("missing_resources", missing_resources::check),
     ("agreement", agreement::check),
     ("failures", failures::check),
     ("queue_order", queue_order::check),

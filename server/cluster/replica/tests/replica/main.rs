@@ -9,6 +9,7 @@ mod builders;
 mod closing;
 mod cluster;
 mod coalescing;
+mod deposed_leader;
 mod disk_space;
 mod driver;
 mod durability;

@@ -15,6 +15,9 @@ pub struct Exit<C> {
     pub caller: C,
     /// How the request has ended.
     pub ending: Ending,
+    /// Whether the request was in a batch when it ended. If not, it was decided from the applied state, which
+    /// is outdated if this leader has been deposed.
+    pub was_proposed: bool,
     /// How long the request had waited, including earlier attempts, when it was last chosen, denied or
     /// cancelled in the waiting queue.
     pub waited: Nanos,

@@ -249,7 +249,14 @@ impl<C> Requests<C> {
             Ending::Refused(_) if is_cancelled => Ending::Cancelled { was_waiting: false },
             ending => ending,
         };
-        self.exits.push(Exit { caller, ending, waited: request.waited, wait: request.into_wait() });
+        let was_proposed = stage == Stage::Proposed;
+        self.exits.push(Exit {
+            caller,
+            ending,
+            was_proposed,
+            waited: request.waited,
+            wait: request.into_wait(),
+        });
     }
 
     /// Records the new stage, and keeps the index of the workers' `Waiting` requests in step.

@@ -35,7 +35,7 @@ impl<C> Leader<C> {
                 if matches!(call, Call::Command { command: Command::OpenCluster, .. })
                     && let Err(refusal) = check_may_open(node)
                 {
-                    return node.reply(open.caller, Err(refusal));
+                    return self.reject_once_confirmed(Box::new(Err(refusal)), open.caller);
                 }
                 normalise_operation_names(node, &mut call);
                 let actor = audited_actor(node, &call, actor, token);
@@ -85,8 +85,11 @@ impl<C> Leader<C> {
                 node.reply(open.caller, reply);
             }
             Call::AskProxies(request) => {
-                let is_queued = node.monitor.ask_proxies(&request, now.monotonic);
-                node.reply(open.caller, Ok(Reply::ProxiesAsked(is_queued)));
+                if node.monitor.ask_proxies(&request, now.monotonic) {
+                    node.reply(open.caller, Ok(Reply::ProxiesAsked(true)));
+                } else {
+                    self.reject_once_confirmed(Box::new(Ok(Reply::ProxiesAsked(false))), open.caller);
+                }
             }
             // Allow a leadership transfer even when disk space is low: it writes nothing to this disk, and
             // moves the load to a node with space.

@@ -9,8 +9,8 @@
 //! 3. [`apply`] applies the committed entry, and returns the results to the scheduler.
 //! 4. [`exits`] turns the commands that have ended into replies.
 //!
-//! A query needs no entry: [`reads`] answers it once a quorum has confirmed that this node still leads.
-//! [`planning`] computes work estimates in the background.
+//! A query needs no entry: [`reads`] answers it once a quorum has confirmed that this node still leads. A
+//! final error without an entry waits there too. [`planning`] computes work estimates in the background.
 //!
 //! # Other duties
 //!
@@ -179,12 +179,12 @@ impl<C> Leader<C> {
     }
 
     /// Ends the leadership, and replies to all open calls.
-    pub fn step_down(self, node: &mut ReplicaState<C>, now: ClockReading) {
+    pub fn step_down(mut self, node: &mut ReplicaState<C>, now: ClockReading) {
         // The next leader gives these permits back. A proposed return may still commit, but giving a permit
         // back twice is harmless.
         node.effects.extend(self.scheduler.undelivered_permits().map(Effect::GiveBack));
         for exit in self.scheduler.step_down() {
-            exits::send(node, exit, now.monotonic);
+            exits::send(node, &mut self.reads, exit, now.monotonic);
         }
         node.monitor.step_down();
 

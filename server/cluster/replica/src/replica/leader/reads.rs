@@ -2,8 +2,9 @@
 //! arrived, a quorum confirms that this node still leads. The query is answered from the state once
 //! everything that was committed by then is applied. Waiting queries share one round of confirmation.
 //!
-//! Authorisation failures wait for the same confirmation, because a deposed leader that still believes it
-//! leads knows neither the newest tokens nor the newest permits.
+//! A final error that has not gone through the log waits for the same confirmation, because a deposed leader
+//! that still believes it leads lacks the newest resources, permits, tokens and members. Such an error was
+//! found after its call had arrived, so the confirmation proves that it was true at that moment.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ use tollgate_runtime::clock::ClockReading;
 use super::Leader;
 use crate::{
     call::{Query, Reply},
-    replica::{access::EarlyReply, node::ReplicaState},
+    replica::{CallSubject, Effect, access::EarlyReply, node::ReplicaState},
 };
 
 /// The maximum number of rounds in flight in which a quorum confirms that this node still leads. Further
@@ -30,8 +31,8 @@ const HELD_SLOTS_MAX: usize = 10_000;
 pub enum Read {
     /// A query, with the caller's token.
     Query(Query, Option<TokenId>),
-    /// The prepared reply to a rejected call.
-    Refused(EarlyReply),
+    /// The prepared reply to a rejected call, and the call's subject for the metrics.
+    Refused(EarlyReply, CallSubject),
 }
 
 /// The pending reads of one term.
@@ -104,7 +105,7 @@ impl<C> Reads<C> {
 impl<C> Leader<C> {
     /// Sends `rejection` once a quorum has confirmed that this node still leads.
     pub fn reject_once_confirmed(&mut self, rejection: EarlyReply, caller: C) {
-        self.reads.queue(Read::Refused(rejection), caller);
+        self.reads.queue(Read::Refused(rejection, CallSubject::Other), caller);
     }
 
     /// Asks a quorum to confirm that this node still leads, so that the queued reads can be answered.
@@ -136,7 +137,9 @@ impl<C> Leader<C> {
                     Read::Query(query, token) => {
                         self.answer_query(node, query, token, queue_time, now, caller)
                     }
-                    Read::Refused(refused) => node.reply(caller, *refused),
+                    Read::Refused(result, about) => {
+                        node.effects.push(Effect::Reply { caller, result: *result, about })
+                    }
                 }
             }
         }

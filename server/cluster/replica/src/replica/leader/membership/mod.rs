@@ -110,10 +110,10 @@ impl<C> Leader<C> {
         };
         if let Some(other) = members.by_id.values().find(conflicts) {
             let refusal = MemberRefusal::Exists(other.id);
-            return node.refuse_change(caller, refusal);
+            return self.refuse_change_once_confirmed(caller, refusal);
         }
         if members.removed.contains(&member.id) {
-            return node.refuse_change(caller, MemberRefusal::IdWasRemoved(member.id));
+            return self.refuse_change_once_confirmed(caller, MemberRefusal::IdWasRemoved(member.id));
         }
         // The identity of the member's data directory is recorded later, on first contact with the member.
         self.propose_change(node, Change::Add(Member { incarnation: None, ..member }), Some(caller));
@@ -128,11 +128,11 @@ impl<C> Leader<C> {
                 && (other.peer_address == to.peer_address || other.client_address == to.client_address)
         };
         let Some(known) = members.get(&to.id) else {
-            return node.refuse_change(caller, MemberRefusal::NotFound(to.id));
+            return self.refuse_change_once_confirmed(caller, MemberRefusal::NotFound(to.id));
         };
         if let Some(other) = members.values().find(conflicts) {
             let refusal = MemberRefusal::Exists(other.id);
-            return node.refuse_change(caller, refusal);
+            return self.refuse_change_once_confirmed(caller, refusal);
         }
         let Member { peer_address, client_address, http_address, .. } = to;
         let moved = Member { peer_address, client_address, http_address, ..known.clone() };
@@ -162,6 +162,11 @@ impl<C> Leader<C> {
         if let Some(caller) = caller {
             node.reply(caller, Ok(Reply::Changed(changed)));
         }
+    }
+
+    /// Refuses a change because of the recorded members, which a newer leader may have changed.
+    fn refuse_change_once_confirmed(&mut self, caller: C, refusal: MemberRefusal) {
+        self.reject_once_confirmed(Box::new(Ok(Reply::Changed(Err(refusal)))), caller);
     }
 
     /// Whether this leader is established, and no membership change or leadership transfer is in progress.

@@ -36,7 +36,7 @@ impl<C> Leader<C> {
             // The member is already removed, so this call is a retry after a lost reply.
             node.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Removed))));
         } else if !members.by_id.contains_key(&id) {
-            node.refuse_change(caller, MemberRefusal::NotFound(id));
+            self.refuse_change_once_confirmed(caller, MemberRefusal::NotFound(id));
         } else if node.machine.voters() == [id] {
             node.refuse_change(caller, MemberRefusal::LastVoter(id));
         } else if !self.can_change_members(node) || node.propose_empty_entry().is_err() {

@@ -40,7 +40,7 @@ impl<C> Leader<C> {
                 node.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Transferred(id)))));
             }
             Ok(id) => node.begin_transfer(TransferReason::Operator(caller), Some(id)),
-            Err(refusal) => node.refuse_change(caller, refusal),
+            Err(refusal) => self.refuse_change_once_confirmed(caller, refusal),
         }
     }
 
