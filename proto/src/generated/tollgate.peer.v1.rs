@@ -81,6 +81,9 @@ pub struct Beat {
     /// Each fsync of the sender has for some time taken longer than its election timeout.
     #[prost(bool, tag = "13")]
     pub sync_stays_slow: bool,
+    /// A connection thread of the sender is more than a second behind, so workers' heartbeats may be stuck there.
+    #[prost(bool, tag = "14")]
+    pub connections_lag: bool,
 }
 /// The facts for alerts about expiry that only one node knows. Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -138,7 +138,8 @@ impl Server {
             start_transport(&config, &this_member, &data_dir, &replica, &versions, dialer);
         let recorder = Box::new(tollgate_metrics::Recorder::new(metrics.replica.clone()));
         let node_config = node_config(&config, &presets, data_dir.founders()?);
-        let running = driver::start(node_config, data_dir, inbox, transport.clone(), recorder)?;
+        let running =
+            driver::start(node_config, data_dir, inbox, transport.clone(), recorder, threads.watch_lag())?;
 
         // In the background, compare the configuration with the recorded members, and keep looking for a
         // second cluster.

@@ -95,6 +95,8 @@ pub struct NodeHealth {
     pub disk_is_slow: bool,
     /// It has stopped applying the log, and has not caught up since.
     pub is_stalled: bool,
+    /// One of its connection threads is more than a second behind.
+    pub connections_lag: bool,
     /// The speed of its disk, if it has written recently.
     pub sync_time: Option<SyncTime>,
 }

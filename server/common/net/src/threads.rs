@@ -8,6 +8,8 @@
 //! Each thread has a single-threaded runtime and keeps its connections, so their tasks never move between
 //! threads. Calls and replies cross to and from the replica's thread in batches (the replica's `wake.rs`).
 
+mod lag;
+
 use std::{
     io,
     sync::{

@@ -72,6 +72,7 @@ pub fn add_to_batch(batch: &mut PeerBatch, outgoing: Outgoing) -> usize {
                 disk_is_low: health.disk_is_low,
                 disk_is_slow: health.disk_is_slow,
                 is_stalled: health.is_stalled,
+                connections_lag: health.connections_lag,
                 sync_ticks: health.sync_time.map(|time| time.ticks),
                 sync_stays_slow: health.sync_time.is_some_and(|time| time.stays_slow),
                 told_at: Some(to_wire(ClockEcho { process, boot: now.boot })),
@@ -153,6 +154,7 @@ fn deliver_beat(beat: Beat, from: NodeId, replica: &ReplicaHandle, echoes: &Mute
         disk_is_low: beat.disk_is_low,
         disk_is_slow: beat.disk_is_slow,
         is_stalled: beat.is_stalled,
+        connections_lag: beat.connections_lag,
         sync_time: beat.sync_ticks.map(|ticks| SyncTime { ticks, stays_slow: beat.sync_stays_slow }),
     };
     let wall = WallTime(wall_unix_ns);

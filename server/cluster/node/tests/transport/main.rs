@@ -216,7 +216,13 @@ async fn raft_messages_and_status_reports_reach_the_other_node() {
     assert_eq!((message.from, message.to, message.term), (1, 2, 3));
 
     let sync_time = Some(SyncTime { ticks: 12, stays_slow: true });
-    let sent_health = NodeHealth { disk_is_low: true, disk_is_slow: false, is_stalled: true, sync_time };
+    let sent_health = NodeHealth {
+        disk_is_low: true,
+        disk_is_slow: false,
+        is_stalled: true,
+        connections_lag: true,
+        sync_time,
+    };
     node1.transport.beat(DIGEST_INDEX, DIGEST, sent_health);
     let event = node2.next_event().await;
     let PeerEvent::Beat { from, wall, digest_index, digest, health, log_version, .. } = event else {

@@ -19,7 +19,7 @@ use std::{
 
 use futures_util::FutureExt;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::JoinHandle,
     time::Interval,
 };
@@ -109,6 +109,7 @@ struct Driver {
     shutdown: Option<oneshot::Receiver<()>>,
     ticker: Interval,
     disk: DiskWatch,
+    connections_lag: watch::Receiver<bool>,
     effects: Effects,
     log_writer: std::thread::JoinHandle<()>,
     // Keeps the directory locked while the driver may write to it. The snapshot thread may outlive the lock,
@@ -233,10 +234,12 @@ impl Driver {
         }
     }
 
-    /// Does the driver's periodic work: checks the disk space, publishes the status, and serves requests for
-    /// statistics and backups.
+    /// Does the driver's periodic work: checks the disk space and the connection threads, publishes the
+    /// status, and serves requests for statistics and backups.
     fn tick(&mut self) -> Result<(), Fatal> {
         self.replica.handle(Event::DiskSpace { low: self.disk.is_low() }, clock::read())?;
+        let lag = *self.connections_lag.borrow();
+        self.replica.handle(Event::Connections { lag }, clock::read())?;
         self.effects.publish_progress(&self.replica, &self.inbox.status);
         self.serve_state_requests();
         Ok(())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{MissedTickBehavior, interval},
 };
 
@@ -30,13 +30,15 @@ use super::{
 };
 
 /// Starts the replica of `data_dir` as a task of the current runtime: reads its log and its snapshot, joins
-/// or founds the cluster, and serves the handle until shutdown is requested.
+/// or founds the cluster, and serves the handle until shutdown is requested. `connections_lag` says whether
+/// one of the node's connection threads is behind.
 pub fn start(
     config: NodeConfig,
     data_dir: DataDir,
     inbox: ReplicaInbox,
     peers: Arc<dyn Peers>,
     observer: Box<dyn Observer>,
+    connections_lag: watch::Receiver<bool>,
 ) -> Result<Running, Fatal> {
     let data_dir = Arc::new(data_dir);
     let snapshots = SnapshotFiles::new(data_dir.snapshots_path())?;
@@ -87,6 +89,7 @@ pub fn start(
         shutdown: Some(shutdown_requested),
         ticker,
         disk,
+        connections_lag,
         log_writer,
         _data_dir: data_dir,
     };

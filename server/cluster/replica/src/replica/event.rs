@@ -34,6 +34,11 @@ pub enum Event<C> {
         /// Whether free space is below the configured reserve. A leader then grants no permits.
         low: bool,
     },
+    /// The result of a check of the threads that serve clients' connections.
+    Connections {
+        /// Whether a thread is more than a second behind. Workers' silence then frees no slots.
+        lag: bool,
+    },
     /// [`super::TICK`] has passed.
     Tick,
     /// Transfer leadership, if this node leads, and stop.

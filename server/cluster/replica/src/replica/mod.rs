@@ -118,6 +118,7 @@ impl<C> Replica<C> {
             Event::SnapshotSaved(index) => self.node.compact_log(index),
             Event::Undelivered(permit) => self.give_back(permit),
             Event::DiskSpace { low } => self.node.set_disk_is_low(low),
+            Event::Connections { lag } => self.node.set_connections_lag(lag),
             Event::Tick => self.tick(now)?,
             Event::ShutDown => self.shut_down(now),
         }

@@ -59,7 +59,8 @@ fn try_start_node(
         default_labels: Default::default(),
     };
     let (handle, inbox) = replica_handle();
-    let running = driver::start(config, data_dir, inbox, Arc::new(Noop), Box::new(Noop))?;
+    let (_, never_lags) = tokio::sync::watch::channel(false);
+    let running = driver::start(config, data_dir, inbox, Arc::new(Noop), Box::new(Noop), never_lags)?;
     Ok((handle, running))
 }
 

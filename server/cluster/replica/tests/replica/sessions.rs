@@ -9,6 +9,7 @@ use tollgate_limiter::*;
 use tollgate_replica::{
     call::{Call, Heartbeat, ReplicaError},
     members::NodeId,
+    replica::Event,
 };
 
 use crate::{
@@ -209,6 +210,46 @@ fn the_heartbeat_timeout_of_a_worker_restarts_when_a_follower_dies() {
     cluster.run_ms(6_000);
     assert_eq!(cluster.held_permits(), [permit]);
     cluster.run_ms(1_500);
+    assert_eq!(cluster.held_permits(), []);
+}
+
+#[test]
+fn silence_frees_no_slot_while_a_connection_thread_of_any_node_lags() {
+    for at_leader in [true, false] {
+        let (mut cluster, leader) = cluster_with_slots(1, 1);
+        let lagging = if at_leader { leader } else { cluster.follower() };
+        let permit = acquire_with(&mut cluster, session_request(1));
+        cluster.run_ms(4_000);
+        cluster.inject(lagging, Event::Connections { lag: true });
+        cluster.run_ms(20_000);
+        cluster.inject(lagging, Event::Connections { lag: false });
+        cluster.run_ms(5_500);
+        assert_eq!(cluster.held_permits(), [permit], "at the leader: {at_leader}");
+        cluster.run_ms(1_000);
+        assert_eq!(cluster.held_permits(), [], "at the leader: {at_leader}");
+    }
+}
+
+#[test]
+fn the_lag_of_a_follower_stops_counting_when_the_follower_is_lost() {
+    for lose in [Cluster::crash, Cluster::isolate] {
+        let (mut cluster, _) = cluster_with_slots(1, 1);
+        acquire_with(&mut cluster, session_request(1));
+        let follower = cluster.follower();
+        cluster.inject(follower, Event::Connections { lag: true });
+        cluster.run_ms(1_000);
+        lose(&mut cluster, follower);
+        cluster.run_ms(7_500);
+        assert_eq!(cluster.held_permits(), []);
+    }
+}
+
+#[test]
+fn a_lease_expires_while_a_connection_thread_lags() {
+    let (mut cluster, leader) = cluster_with_slots(1, 1);
+    acquire_with(&mut cluster, session_request(1));
+    cluster.inject(leader, Event::Connections { lag: true });
+    cluster.run_ms(MINUTE_MS + 10_000);
     assert_eq!(cluster.held_permits(), []);
 }
 

@@ -56,7 +56,8 @@ pub struct Sessions {
 pub struct Reachability {
     /// The number of other nodes that respond. Workers may send their heartbeats through any of them.
     pub peers_in_contact: usize,
-    /// Whether the leader leaves new calls unread, because it has too many.
+    /// Whether new calls stay unread, because the leader has too many, or any node's connection thread is
+    /// behind.
     pub is_overloaded: bool,
 }
 
@@ -191,8 +192,8 @@ impl Sessions {
         self.by_worker.entry(worker.clone()).or_insert_with(|| Session::new(now))
     }
 
-    /// Records if heartbeats may be missing through the cluster's own fault: this node has stalled, is
-    /// overloaded or cannot write, or it has lost a follower through which workers may have sent them.
+    /// Records if heartbeats may be missing through the cluster's own fault: a node is overloaded, or this
+    /// node has stalled, cannot write, or has lost a follower through which workers may have sent them.
     fn begin_check(&mut self, reachability: Reachability, context: Context<'_>) {
         let now = context.now.monotonic;
         let has_stalled = now > self.checked_at + STALL_THRESHOLD;

@@ -204,7 +204,7 @@ impl<C> Leader<C> {
         let members = node.machine.members().by_id.keys();
         let reachability = Reachability {
             peers_in_contact: members.filter(|id| node.recent_peer(**id).is_some()).count(),
-            is_overloaded: !self.has_room(),
+            is_overloaded: !self.has_room() || node.has_lagging_connections(),
         };
         let permits = self.scheduler.check_workers(reachability, node.context(node.queue_time(now)));
         self.send_exits(node, now.monotonic);

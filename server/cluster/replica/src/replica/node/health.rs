@@ -1,5 +1,6 @@
 //! The health of the members. Each node judges itself, and reports the result in its beats, which need no
-//! disk. The results are for operators, for readiness and for the choice of a successor.
+//! disk. The results are for operators, for readiness, for the choice of a successor, and for judging
+//! workers' silence.
 
 use raft::INVALID_ID;
 use tollgate_limiter::Nanos;
@@ -37,6 +38,7 @@ impl<C> ReplicaState<C> {
             disk_is_low: self.disk_is_low,
             disk_is_slow: self.writes.latency_ticks(self.ticks) >= SLOW_WRITE_TICKS,
             is_stalled: self.stall.is_stalled(self.machine.index()),
+            connections_lag: self.connections_lag,
             sync_time: self.writes.sync_timer.time(self.ticks),
         }
     }
@@ -54,6 +56,13 @@ impl<C> ReplicaState<C> {
     pub fn stalled_members(&self) -> Vec<NodeId> {
         let members = self.machine.members().by_id.keys().copied();
         members.filter(|id| self.health_of(*id).is_stalled).collect()
+    }
+
+    /// Whether a connection thread of any member is behind. The last report of an unreachable member does not
+    /// count, because that member may never send another.
+    pub fn has_lagging_connections(&self) -> bool {
+        let mut members = self.machine.members().by_id.keys();
+        members.any(|id| self.is_reachable(*id) && self.health_of(*id).connections_lag)
     }
 
     /// Whether a member's fsync has for some time taken longer than the election timeout, and far longer than

@@ -95,6 +95,8 @@ pub struct ReplicaState<C> {
     pub transfer: Option<LeadershipTransfer<C>>,
     /// Until this tick, leadership is not handed over again because of the disk.
     pub next_disk_transfer_tick: u64,
+    /// Whether one of this node's connection threads is more than a second behind.
+    connections_lag: bool,
     peers: BTreeMap<NodeId, PeerState>,
     /// The lags of the reachable voters, while this node leads.
     lags: BTreeMap<NodeId, Lag>,
@@ -147,6 +149,7 @@ impl<C> ReplicaState<C> {
             last_old_index,
             arrivals: ArrivalTimes::default(),
             disk_is_low: false,
+            connections_lag: false,
             next_disk_transfer_tick: 0,
             is_shutting_down: false,
             removed_at_tick: None,
@@ -230,6 +233,15 @@ impl<C> ReplicaState<C> {
         }
         self.disk_is_low = is_low;
         self.send_beat();
+    }
+
+    /// Updates the state of the connection threads, and reports a change to the peers immediately. With a
+    /// long election timeout, the next beat could come after the leader has freed a worker's slots.
+    pub fn set_connections_lag(&mut self, lag: bool) {
+        if self.connections_lag != lag {
+            self.connections_lag = lag;
+            self.send_beat();
+        }
     }
 
     /// Advances Raft's heartbeat and election timers.
