@@ -184,7 +184,8 @@ fn oldest_slot_sentence(slot: &HeldSlot, follows_given_up: bool) -> String {
     let hint = match slot.permit_id.as_str() {
         // The permit's id is hidden from this reader.
         "" => "its team or an administrator can release it".to_owned(),
-        id => format!("`tollgate release {id}` frees it"),
+        // Without the outcome, the node would learn the permit's age as the time of a successful call.
+        id => format!("`tollgate release {id} --outcome unknown` frees it"),
     };
     format!(
         " The oldest{} is held for {} by {} (its lease ends in {} unless it is renewed); if that worker is gone, {hint}.",

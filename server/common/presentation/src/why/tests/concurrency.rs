@@ -34,8 +34,8 @@ fn a_full_concurrency_limit_names_the_holders_of_its_slots() {
         State::Stopped,
         &[
             "Nothing is granted, because all 3 slots of `calls` are held: 2 by `import` and 1 by `crm`. The oldest is held for \
-             12m by `import` (its lease ends in 40s unless it is renewed); if that worker is gone, `tollgate release 1-2` \
-             frees it.",
+             12m by `import` (its lease ends in 40s unless it is renewed); if that worker is gone, `tollgate release 1-2 \
+             --outcome unknown` frees it.",
             "2 requests wait for a permit, the first of them for 1m 10s.",
         ],
     );
@@ -102,7 +102,8 @@ fn the_explanation_does_not_suggest_releasing_slots_of_unanswered_calls() {
         &[
             "New calls must wait, because all 3 slots of `calls` are held: 3 by `crm`. 2 calls got no response, and the vendor \
            may still be working on them: their slots are free in 3s to 7s. The oldest other slot is held for 1m 20s by `crm` \
-           (its lease ends in 40s unless it is renewed); if that worker is gone, `tollgate release 1-3` frees it.",
+           (its lease ends in 40s unless it is renewed); if that worker is gone, `tollgate release 1-3 \
+           --outcome unknown` frees it.",
             "Calls that were given up hold 2 slots of `calls`. If you know that the vendor has finished them, run \
            `tollgate resource reset hubspot/acme --limit calls`.",
         ],
