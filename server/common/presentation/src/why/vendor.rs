@@ -132,7 +132,9 @@ fn circuit_obstacle(condition: &VendorCondition) -> Option<Obstacle> {
 fn why_opened(circuit: &Circuit) -> String {
     let failures = match (circuit.failures, circuit.failures_in_row) {
         (failures, in_row) if failures > u64::from(in_row) => {
-            format!("{} of {} calls failed", thousands(failures), thousands(circuit.calls))
+            // Either figure may have opened the circuit.
+            let run = if in_row > 1 { format!(", {in_row} of them in a row") } else { String::new() };
+            format!("{} of {} calls failed{run}", thousands(failures), thousands(circuit.calls))
         }
         (_, 0 | 1) => "a call failed".to_owned(),
         (_, in_row) => format!("{in_row} calls in a row failed"),

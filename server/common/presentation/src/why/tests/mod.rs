@@ -183,6 +183,20 @@ fn open_circuit() -> Circuit {
 }
 
 #[test]
+fn an_open_circuit_names_its_failures_in_a_row_beside_a_small_share_of_failures() {
+    let circuit = Some(Circuit { failures: 6, calls: 213, ..open_circuit() });
+    let condition = VendorCondition { circuit, ..VendorCondition::default() };
+    assert_explains(
+        &usage_with_modified_resource(|resource| resource.conditions.push(condition)),
+        State::Stopped,
+        &[
+            "Nothing is granted for another 30s: the circuit opened 12m ago, when 6 of 213 calls failed, 5 of \
+           them in a row, the last without an answer in time. Then a few calls try it.",
+        ],
+    );
+}
+
+#[test]
 fn a_resource_is_reported_as_stopped_until_its_open_circuit_becomes_half_open() {
     let condition = |circuit| VendorCondition { circuit: Some(circuit), ..VendorCondition::default() };
     assert_explains(
