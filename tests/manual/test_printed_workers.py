@@ -33,6 +33,16 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 print(get("/parent"))
 """
 
+IMPORTING_PROGRAM = """
+import os, sys
+import httpx, worker
+
+worker.vendor(os.getpid())
+before = set(sys.modules)
+worker.call(httpx.Request("GET", sys.argv[1]), resource=sys.argv[2])
+print(*(name for name in set(sys.modules) - before if name.startswith("anyio")))
+"""
+
 
 @pytest.fixture
 def resource(cluster: Cluster) -> str:
@@ -108,3 +118,11 @@ def test_the_python_sample_installs_no_handler_and_works_after_a_fork(cluster: C
         assert subprocess.check_output(command, cwd=WORKERS / "python", env=variables, text=True, timeout=WAIT_S).split() == ["200"] * 4
     assert vendor.caller_ports[0] not in vendor.caller_ports[1:3], "a child has used its parent's connection"
     assert not held(cluster.leader(), resource)
+
+
+def test_the_python_sample_loads_its_event_loop_before_its_first_permit(cluster: Cluster, resource: str) -> None:
+    with Vendor() as vendor:
+        vendor.respond(200, {})
+        command = [sys.executable, "-c", IMPORTING_PROGRAM, vendor.origin, resource]
+        variables = os.environ | {"TOLLGATE_NODES": cluster.addresses}
+        assert subprocess.check_output(command, cwd=WORKERS / "python", env=variables, text=True, timeout=WAIT_S).split() == []
