@@ -55,12 +55,18 @@ impl DefinitionCache {
             stale = Some(cached.resource.clone());
         }
 
+        self.fetch(router, name).await.or_else(|error| stale.map(Some).ok_or(error))
+    }
+
+    /// Fetches the current definition from the leader, and caches it.
+    pub(crate) async fn fetch(&self, router: &Router, name: &ResourceName) -> Lookup {
+        let fetched_at = Instant::now();
         // The query carries no token: a token that may acquire permits need not be allowed to read
         // definitions.
         match router.call_local_first(Call::Query(Query::Resource(name.clone())), READ_TIMEOUT).await {
             Ok(Reply::Resource(Some(stored))) => {
                 let resource = Arc::new(stored.resource);
-                let cached = CachedDefinition { resource: resource.clone(), fetched_at: now };
+                let cached = CachedDefinition { resource: resource.clone(), fetched_at };
                 self.0.lock().put(name.clone(), cached);
                 Ok(Some(resource))
             }
@@ -69,7 +75,6 @@ impl DefinitionCache {
                 self.0.lock().pop(name);
                 Ok(None)
             }
-            Err(_) if stale.is_some() => Ok(stale),
             // Report any failure as `NoLeader`, which tells the client that its request was not executed and
             // is safe to retry.
             Err(_) => Err(ReplicaError::NoLeader),

@@ -28,7 +28,7 @@ pub(super) fn lacks_amounts(
         if !uses(route, method, dimension.as_str()) || acquire.amounts.contains_key(dimension) {
             continue;
         }
-        if !limit.shadow && !is_of_preset(limit, preset) {
+        if requires_amounts(limit, preset) {
             let problem = format!(
                 "is required, because this call uses `{dimension}`, which limit `{}` of {} counts: state an \
                  estimate and correct it at the release, or send the call through the proxy, which counts by itself",
@@ -39,6 +39,15 @@ pub(super) fn lacks_amounts(
         lacks_amounts = true;
     }
     Ok(lacks_amounts)
+}
+
+/// Whether [`lacks_amounts`] can fail for any request at this resource.
+pub(super) fn can_reject(resource: &Resource, preset: &Preset) -> bool {
+    resource.limits.iter().any(|limit| requires_amounts(limit, preset))
+}
+
+fn requires_amounts(limit: &Limit, preset: &Preset) -> bool {
+    limit.dimension.is_some() && !limit.shadow && !is_of_preset(limit, preset)
 }
 
 fn uses(route: &Settings, method: &Method, dimension: &str) -> bool {

@@ -14,13 +14,16 @@ use std::{mem, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use http::Method;
 use tollgate_definitions::{message::Invalid, text::visible};
-use tollgate_limiter::{Acquire, Command, FromRoute, Label, ResourceName};
+use tollgate_limiter::{Acquire, Command, FromRoute, Label, Resource, ResourceName};
 use tollgate_proto::v1;
 use tollgate_replica::call::Call;
-use tollgate_vendors::route::{Match, Routes, endpoint, method_override};
+use tollgate_vendors::{
+    preset::Preset,
+    route::{Match, Routes, endpoint, method_override},
+};
 
 use super::{
-    route_amounts::lacks_amounts,
+    route_amounts::{can_reject, lacks_amounts},
     route_fields::{correct_operation, fill_from_route},
     rpc::queue_wait_max,
 };
@@ -87,13 +90,15 @@ impl HttpCall {
 pub struct RouteFinder(Vec<(ResourceName, Lookup)>);
 
 impl RouteFinder {
-    /// Gets the definitions of the resources that `requests` name together with a path.
+    /// Gets the definitions of the resources that `requests` name together with a path. A rejection is
+    /// final, so if a cached definition would reject a request, the definitions are fetched again.
     pub async fn load<'r>(
         node: &Node,
         requests: impl Iterator<Item = &'r v1::AcquirePermitRequest>,
     ) -> RouteFinder {
+        let requests: Vec<_> = requests.filter(|request| !request.path.is_empty()).collect();
         let mut names = Vec::new();
-        for request in requests.filter(|request| !request.path.is_empty()) {
+        for request in &requests {
             names.push(&request.resource);
             for alternative in &request.alternatives {
                 names.push(&alternative.resource);
@@ -110,7 +115,28 @@ impl RouteFinder {
         let lookups: Vec<_> = names.map(|name| look_up(node, name)).collect();
         let mut found = Box::pin(join_all(lookups)).await;
         found.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
-        RouteFinder(found)
+        let cached = RouteFinder(found);
+        if !cached.rejects_any(node, &requests) {
+            return cached;
+        }
+        let fetches: Vec<_> = cached.0.into_iter().map(|(name, _)| fetch(node, name)).collect();
+        RouteFinder(Box::pin(join_all(fetches)).await)
+    }
+
+    /// Whether one of the requests fails, perhaps because it lacks the amounts that a definition requires.
+    fn rejects_any(&self, node: &Node, requests: &[&v1::AcquirePermitRequest]) -> bool {
+        let mut resources = self.0.iter().filter_map(|(_, lookup)| lookup.as_ref().ok()?.as_deref());
+        if !resources
+            .any(|resource| preset_of(node, resource).is_some_and(|preset| can_reject(resource, preset)))
+        {
+            return false;
+        }
+        let mut parser = AcquireParser::default();
+        requests.iter().any(|&request| {
+            let may_lack_amounts = request.amounts.is_empty() || !request.alternatives.is_empty();
+            may_lack_amounts
+                && self.parse_request(node, &mut parser, request.clone(), Duration::ZERO).is_err()
+        })
     }
 
     /// Parses a request whose RPC has `timeout` left. If it states a URL path, derives its missing fields
@@ -187,16 +213,15 @@ impl RouteFinder {
         // The limiter will reject the request if its resource does not exist.
         let Some(resource) = self.definition(&acquire.resource)? else { return Ok(FromRoute::default()) };
 
-        let vendor = resource.feedback.vendor.as_str();
-        let preset = if vendor.is_empty() { None } else { node.presets.select(vendor).ok() };
-        let route = preset.map(|(preset, _)| http.route(&preset.routes)).unwrap_or_default();
+        let preset = preset_of(node, &resource);
+        let route = preset.map(|preset| http.route(&preset.routes)).unwrap_or_default();
         correct_operation(acquire, &route, &resource);
         let states_amounts = !acquire.amounts.is_empty();
         let mut derived = fill_from_route(acquire, &route, &resource);
-        if http.has_idempotency_key && preset.is_some_and(|(preset, _)| preset.idempotency_keys) {
+        if http.has_idempotency_key && preset.is_some_and(|preset| preset.idempotency_keys) {
             derived.idempotent.get_or_insert(true);
         }
-        if !states_amounts && let Some((preset, _)) = preset {
+        if !states_amounts && let Some(preset) = preset {
             derived.lacks_amounts = lacks_amounts(acquire, &http.method, &route.settings, &resource, preset)?;
         }
         Ok(derived)
@@ -208,6 +233,16 @@ impl RouteFinder {
         let (_, lookup) = &self.0[index];
         lookup.clone()
     }
+}
+
+fn preset_of<'n>(node: &'n Node, resource: &Resource) -> Option<&'n Preset> {
+    let vendor = resource.feedback.vendor.as_str();
+    if vendor.is_empty() { None } else { node.presets.select(vendor).ok().map(|(preset, _)| preset) }
+}
+
+async fn fetch(node: &Node, name: ResourceName) -> (ResourceName, Lookup) {
+    let lookup = node.definitions.fetch(&node.router, &name).await;
+    (name, lookup)
 }
 
 async fn look_up(node: &Node, name: ResourceName) -> (ResourceName, Lookup) {

@@ -261,6 +261,18 @@ async fn an_added_limit_on_tokens_rejects_a_prompt_without_amounts() {
 }
 
 #[tokio::test]
+async fn a_limit_that_was_just_removed_rejects_no_prompt() {
+    let node = node_with_resource(DAILY_TOKENS).await;
+    assert_invalid(node.permits().acquire_permit(request_for_route("POST", CHAT)).await, "amounts");
+
+    let file = "[[resource]]\nname = 'vendor/account'\npreset = 'openai'";
+    let resource = Presets::embedded().read_resources(file).unwrap().pop();
+    let resource = resource.map(|resource| v1::Resource { generation: 1, ..resource });
+    node.resources().update_resource(v1::UpdateResourceRequest { resource }).await.unwrap();
+    acquire_granted(&node, request_for_route("POST", CHAT)).await;
+}
+
+#[tokio::test]
 async fn a_presets_own_limit_on_tokens_or_points_grants_a_call_without_amounts() {
     for (preset, path) in [("openai", CHAT), ("shopify", "/admin/api/2026-04/graphql.json")] {
         let node = node_with_resource(&format!("preset = '{preset}'")).await;
