@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"net"
@@ -44,13 +45,13 @@ func isOwnError(err error) bool {
 	if isOfGRPC || isOfNetwork || canTimeOut && timed.Timeout() || err == ErrLeaseLost || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return false
 	}
-	// Judge each cause by its own type, and this error by the text that it adds.
-	text := err.Error()
+	// Judge each cause by its own type, and this error by the text that it adds. A cause may be a nil pointer, which only fmt can print.
+	text := fmt.Sprint(err)
 	for _, cause := range causesOf(err) {
 		if !isOwnError(cause) {
 			return false
 		}
-		text = strings.Replace(text, cause.Error(), "", 1)
+		text = strings.Replace(text, fmt.Sprint(cause), "", 1)
 	}
 	return !stoppedWords.MatchString(text) && !brokenWords.MatchString(text) && !namesPeerError(text)
 }

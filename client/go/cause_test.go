@@ -43,6 +43,10 @@ func underCallAndPermit(t *testing.T, stopsWithStream bool, slots string, try fu
 	}
 }
 
+type recordError struct{ problem string }
+
+func (e *recordError) Error() string { return e.problem }
+
 type grpcError struct{}
 
 func (grpcError) Error() string   { return "stream terminated by RST_STREAM" }
@@ -57,6 +61,7 @@ func TestTheCausesOfAnErrorDecideAboutItsSlot(t *testing.T) {
 		free: {
 			errors.New("the order is cancelled, or past its deadline"), fmt.Errorf("row 7: %w", notANumber), notAURL, sdkError{missing},
 			errors.Join(notANumber, errors.New("no email")), os.Rename("timeout.json", "done.json"), &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded},
+			fmt.Errorf("row 7: %w", (*recordError)(nil)),
 		},
 		kept: {
 			sdkError{context.DeadlineExceeded}, errors.New("rpc error: code = DeadlineExceeded"), errors.Join(notANumber, os.ErrDeadlineExceeded),
