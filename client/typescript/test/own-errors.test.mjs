@@ -170,10 +170,25 @@ test("an error after a recorded response frees the slot only if the whole body h
 
 test("a recorded response can still fill the program's own buffer", async (t) => {
   const { client } = await startAll(t);
-  const permit = await client.permit("a");
-  const reader = permit.answered(new Response(new Blob(["abc"]))).body.getReader({ mode: "byob" });
-  assert.equal((await reader.read(new Uint8Array(8))).value.length, 3);
-  await permit.release();
+  const readers = [
+    (body) => body.getReader({ mode: "byob" }),
+    (body) => new ReadableStreamBYOBReader(body),
+    (body) => body.tee()[0].getReader({ mode: "byob" }),
+  ];
+  for (const readerOf of readers) {
+    await using permit = await client.permit("a");
+    const reader = readerOf(permit.answered(new Response(new Blob(["abc"]))).body);
+    assert.equal((await reader.read(new Uint8Array(8))).value.length, 3);
+    assert((await reader.read(new Uint8Array(8))).done);
+  }
+});
+
+test("a recorded response passes on the chunks of a stream that the program has built", async (t) => {
+  const { client } = await startAll(t);
+  await using permit = await client.permit("a");
+  const chunks = [new Uint8Array(0), new Uint8Array(3)];
+  const { body } = permit.answered(new Response(ReadableStream.from(chunks)));
+  assert.deepEqual(await Array.fromAsync(body), chunks);
 });
 
 test("no error of the fetch below the wrapper counts as the program's own", async (t) => {

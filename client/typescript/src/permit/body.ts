@@ -123,7 +123,7 @@ export class RecordedBody {
   #relay(whenClosed: BodyEnd): ReadableStream<Uint8Array> {
     const source = () => this.#source() as ReadableStream<Uint8Array>;
     let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
-    let controller: ReadableStreamDefaultController<Uint8Array>;
+    let controller: ReadableStreamDefaultController<Uint8Array> & { byobRequest?: ReadableStreamBYOBRequest | null };
     const fail = (error: unknown) => {
       this.#streamed = isAbort(error) ? whenClosed : "lost";
       controller.error(error);
@@ -145,6 +145,7 @@ export class RecordedBody {
       if (!done) return controller.enqueue(value);
       this.#streamed = "complete";
       controller.close();
+      controller.byobRequest?.respond(0);
     };
     const cancel = async (reason: unknown) => {
       const cancellation = open().cancel(reason);
@@ -152,11 +153,17 @@ export class RecordedBody {
       if (await takesEffect(cancellation)) this.#streamed = whenClosed;
       await cancellation;
     };
-    const relay = new ReadableStream({ start, pull, cancel }, { highWaterMark: 0 });
-    // Only the source can fill a buffer that the program supplies.
-    const relayed = relay.getReader.bind(relay);
-    const getReader = (options?: ReadableStreamGetReaderOptions) =>
-      options?.mode ? source().getReader(options) : relayed();
-    return Object.assign(relay, { getReader });
+    const type = isByteStream(source()) ? "bytes" : undefined;
+    return new ReadableStream({ type, start, pull, cancel } as UnderlyingSource<Uint8Array>, { highWaterMark: 0 });
+  }
+}
+
+/** Whether a stream can fill a buffer that the program supplies. No property shows that. */
+function isByteStream(stream: ReadableStream): boolean {
+  try {
+    stream.getReader({ mode: "byob" }).releaseLock();
+    return true;
+  } catch {
+    return false;
   }
 }
