@@ -5,6 +5,7 @@ mod escape;
 mod port;
 mod protocol;
 mod refusal;
+mod turns;
 
 use std::{convert::Infallible, io, sync::Arc};
 

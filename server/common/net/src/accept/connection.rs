@@ -79,6 +79,7 @@ impl Connection {
             address: self.from,
             tls_status: self.stream.shared_status(),
             token_slot: self.token_slot.clone(),
+            disconnection: Arc::default(),
         }
     }
 

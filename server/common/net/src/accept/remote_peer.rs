@@ -6,6 +6,7 @@ use std::{
 };
 
 use http::Extensions;
+use tokio::sync::SetOnce;
 use tollgate_model::TokenId;
 
 use super::TokenSlot;
@@ -19,6 +20,8 @@ pub struct RemotePeer {
     pub(super) tls_status: Arc<OnceLock<TlsStatus>>,
     /// Records which access token the connection counts against.
     pub(super) token_slot: Arc<TokenSlot>,
+    /// Set when a service asks to close the connection.
+    pub(super) disconnection: Arc<SetOnce<()>>,
 }
 
 impl RemotePeer {
@@ -36,6 +39,16 @@ impl RemotePeer {
     /// token `token`. If that token has too many connections, this also marks the connection to be closed.
     pub fn admits(&self, token: TokenId) -> bool {
         self.token_slot.admits(token)
+    }
+
+    /// Closes the connection at once, which cancels its open calls. Returns `false` if that was asked before.
+    pub fn disconnect(&self) -> bool {
+        self.disconnection.set(()).is_ok()
+    }
+
+    /// Waits for [`RemotePeer::disconnect`].
+    pub(crate) async fn disconnected(&self) {
+        self.disconnection.wait().await;
     }
 
     /// The DNS names of the client's certificate, which is valid and signed by one of the port's authorities.

@@ -3,7 +3,7 @@
 //! This drives hyper directly. tonic's server would add a timer and two boxed copies of the services to every
 //! request.
 
-use std::{pin::pin, time::Duration};
+use std::{future::poll_fn, pin::pin, time::Duration};
 
 use futures_util::TryFutureExt;
 use http::{HeaderValue, Response, header};
@@ -17,7 +17,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tracing::debug;
 
-use super::{Audience, Services, escape::EscapeTargets};
+use super::{
+    Audience, Services,
+    escape::EscapeTargets,
+    turns::{ReadInTurns, Turn},
+};
 use crate::{accept::Connection, open_files::Purpose};
 
 /// After this much idle time, the node sends a keep-alive ping, and waits as long again for its
@@ -56,23 +60,33 @@ pub async fn serve(
     // `service_fn` cannot mutate what it captures, so the services need a lock. Only this task takes it.
     // The services are always ready, so `poll_ready` is not needed.
     let services = Mutex::new(services);
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    // HTTP/1 reads one request at a time, and only a node's clients send calls by the thousand.
+    let turn = Turn::new(!is_http1 && matches!(audience.bounds.purpose, Purpose::Client));
+    let connection = ReadInTurns::new(connection, turn.clone());
+    let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(remote_peer.clone());
-        let response = services.lock().call(request.map(Body::new));
+        let response = turn.count_call(services.lock().call(request.map(Body::new)));
         response.map_ok(move |response| if is_http1 { close_if_files_are_scarce(response) } else { response })
     });
     let builder = connection_builder(audience);
     let builder = if is_http1 { builder.http1_only() } else { builder };
     let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), service));
-    let ended = tokio::select! {
-        biased;
-        ended = &mut serving => ended,
-        () = stop.cancelled() => {
-            serving.as_mut().graceful_shutdown();
-            serving.await
+    let mut until_ended = pin!(async {
+        tokio::select! {
+            biased;
+            ended = &mut serving => ended,
+            () = remote_peer.disconnected() => Ok(()),
+            () = stop.cancelled() => {
+                serving.as_mut().graceful_shutdown();
+                serving.await
+            }
         }
-    };
-    if let Err(error) = ended {
+    });
+    let in_turns = poll_fn(|context| {
+        turn.begin();
+        until_ended.as_mut().poll(context)
+    });
+    if let Err(error) = in_turns.await {
         debug!(%error, "a connection has failed");
     }
 }
