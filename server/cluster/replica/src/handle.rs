@@ -12,27 +12,33 @@ use std::{
 
 use raft::eraftpb::Message;
 use tokio::sync::{mpsc, oneshot, watch};
-use tollgate_limiter::{LogVersion, Nanos, PermitId, Tokens, WallTime};
+use tollgate_limiter::{LogVersion, Nanos, PermitId, TokenId, Tokens, WallTime};
 use tollgate_monitor::Figures;
-use tollgate_runtime::fair_semaphore::FairSemaphore;
+use tollgate_runtime::fair_semaphore::{FairPlace, FairSemaphore};
 
 use super::{
     backup::StateCopy,
     call::{Call, CallNumber, OpenCall, ReplicaError},
     members::{Members, NodeId},
+    queue_slots::{KEPT_FOR_OTHER_CALLS, QueueSlots},
     replies::{CancellationHandler, Replies, ReplyResult, ReplySender, replies},
 };
 pub use crate::replica::SyncTime;
 
 /// The maximum number of calls queued for the replica. Further calls are rejected with an overload error.
-pub const CALLS_QUEUED_MAX: usize = 16_384;
+pub const CALLS_QUEUED_MAX: usize = 16_384 + KEPT_FOR_OTHER_CALLS;
 
 /// The maximum number of unanswered calls that carry an access token. A call that is allowed to wait for a
 /// permit stops counting when the replica receives it.
 ///
 /// One token may use at most half of this number, and its further calls get an overload error. That half is
-/// less than [`CALLS_QUEUED_MAX`], so one token cannot fill the replica's inbox.
+/// less than what permit requests may use of [`CALLS_QUEUED_MAX`], so one token cannot fill the replica's
+/// inbox.
 const CALLS_OPEN_MAX: usize = 24_576;
+
+/// The further places for unanswered calls that are not permit requests. A token whose requests fill its
+/// share can still release its permits, and both shares together still leave room in the inbox.
+const SPARE_CALLS_OPEN_MAX: usize = 6_144;
 
 /// The maximum number of peer events queued for the replica. Further messages are dropped, and Raft resends
 /// them.
@@ -175,6 +181,8 @@ struct CallSender {
     /// Limits the unanswered calls of each access token. A call holds one *place* (a semaphore permit) while
     /// it is counted.
     token_places: Arc<FairSemaphore>,
+    /// The places of [`SPARE_CALLS_OPEN_MAX`].
+    spare_token_places: Arc<FairSemaphore>,
 }
 
 /// A request or permit that must be cleaned up because its client has disconnected.
@@ -216,6 +224,7 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
         next_number: AtomicU64::new(0),
         abandoned,
         token_places: FairSemaphore::new(CALLS_OPEN_MAX),
+        spare_token_places: FairSemaphore::new(SPARE_CALLS_OPEN_MAX),
     });
     (
         ReplicaHandle { sender, peer_events, status, figures_requests, copy_requests },
@@ -240,7 +249,7 @@ impl ReplicaHandle {
         // A call needs a slot in the inbox. With an access token, it also needs one of that token's places
         // for unanswered calls. Each token gets places for all of its calls in this batch, or for none.
         let mut places_by_token = self.sender.token_places.take_all(calls.iter().filter_map(Call::token));
-        let inbox_slots = match self.sender.calls.try_reserve_many(calls.len()) {
+        let mut inbox_slots = match QueueSlots::reserve(&self.sender.calls, &calls) {
             Ok(inbox_slots) => inbox_slots,
             Err(mpsc::error::TrySendError::Full(())) => return Replies::refused(calls.len(), &OVERLOADED),
             Err(mpsc::error::TrySendError::Closed(())) => {
@@ -252,21 +261,21 @@ impl ReplicaHandle {
         // decided soon, and the replica notices the cancellation when it sends the reply.
         let may_wait = calls.iter().map(|call| call.wait().is_some());
         let (replies, reply_senders) = replies(self.sender.clone(), first_number, may_wait);
-        let numbered_slots = (first_number..).zip(inbox_slots);
         let calls_with_senders = calls.into_iter().zip(reply_senders);
-        for ((number, inbox_slot), (call, reply_sender)) in numbered_slots.zip(calls_with_senders) {
-            // Count the call towards its access token's limit on unanswered calls, and reject it if that
-            // limit is reached.
-            let reply_sender = match call.token() {
-                None => reply_sender,
-                Some(token) => match places_by_token.get_mut(&token).and_then(Vec::pop) {
-                    Some(place) => reply_sender.with_token_place(place),
-                    None => {
-                        let undelivered = reply_sender.send(Err(OVERLOADED));
-                        debug_assert!(undelivered.is_none(), "the replies are held here");
-                        continue;
-                    }
-                },
+        for (number, (call, reply_sender)) in (first_number..).zip(calls_with_senders) {
+            let inbox_slot = inbox_slots.take(&call);
+            let place = call.token().and_then(|token| {
+                let place = places_by_token.get_mut(&token).and_then(Vec::pop);
+                place.or_else(|| self.sender.take_spare_place(token, &call))
+            });
+            let (inbox_slot, reply_sender) = match (inbox_slot, place) {
+                (Some(inbox_slot), Some(place)) => (inbox_slot, reply_sender.with_token_place(place)),
+                (Some(inbox_slot), None) if call.token().is_none() => (inbox_slot, reply_sender),
+                _ => {
+                    let undelivered = reply_sender.send(Err(OVERLOADED));
+                    debug_assert!(undelivered.is_none(), "the replies are held here");
+                    continue;
+                }
             };
             inbox_slot.send((call, OpenCall::new(number, reply_sender)));
         }
@@ -317,6 +326,12 @@ impl ReplicaHandle {
     /// The replica's current status, and a way to wait for changes.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
+    }
+}
+
+impl CallSender {
+    fn take_spare_place(&self, token: TokenId, call: &Call) -> Option<FairPlace> {
+        if call.is_acquire() { None } else { self.spare_token_places.take(token) }
     }
 }
 

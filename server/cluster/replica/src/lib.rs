@@ -54,6 +54,7 @@ pub mod machine;
 pub mod members;
 pub mod observer;
 pub mod peers;
+pub mod queue_slots;
 pub mod replica;
 pub mod replies;
 pub mod slog_drain;

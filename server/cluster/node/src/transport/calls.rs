@@ -20,6 +20,7 @@ use tollgate_proto::peer::v1::{
 use tollgate_replica::{
     call::{Call, CallNumber, ReplicaError},
     handle::OVERLOADED_RETRY_AFTER,
+    queue_slots::{KEPT_FOR_OTHER_CALLS, QueueSlots},
     replies::{CancellationHandler, Delivery, Replies, ReplyResult, ReplySender, replies},
 };
 use tonic::{Status, Streaming};
@@ -30,7 +31,7 @@ use crate::open_calls::OpenCalls;
 
 /// Capacity of the queue of calls and cancellations for one peer. When it is full, calls fail as overloaded
 /// and cancellations wait.
-pub const FORWARDED_QUEUED_MAX: usize = 16_384;
+pub const FORWARDED_QUEUED_MAX: usize = 16_384 + KEPT_FOR_OTHER_CALLS;
 
 /// Maximum number of forwarded calls in flight to one peer. Further calls fail as overloaded.
 pub const IN_FLIGHT_MAX: usize = 65_536;
@@ -94,7 +95,7 @@ impl ForwardedCalls {
 
     /// Forwards calls, in this order. Dropping the replies cancels the calls.
     pub fn forward(self: Arc<Self>, calls: Vec<Call>) -> Replies {
-        let queue_slots = match self.queue.try_reserve_many(calls.len()) {
+        let mut queue_slots = match QueueSlots::reserve(&self.queue, &calls) {
             Ok(queue_slots) => queue_slots,
             Err(mpsc::error::TrySendError::Full(())) => return Replies::refused(calls.len(), &OVERLOADED),
             Err(mpsc::error::TrySendError::Closed(())) => {
@@ -106,7 +107,12 @@ impl ForwardedCalls {
         let notifies_on_cancel = calls.iter().map(|_| true);
         let (replies, callers) = replies(self.clone(), first_id, notifies_on_cancel);
         let numbered_calls = (first_id..).zip(&calls);
-        for ((id, call), (queue_slot, caller)) in numbered_calls.zip(queue_slots.zip(callers)) {
+        for ((id, call), caller) in numbered_calls.zip(callers) {
+            let Some(queue_slot) = queue_slots.take(call) else {
+                // The replies are held here, so this cannot fail.
+                let _ = caller.send(Err(OVERLOADED));
+                continue;
+            };
             let may_wait = call.wait().is_some();
             if self.register(id, may_wait, caller) {
                 queue_slot.send(Forwarded::Call { id, call: encode(call) });
@@ -239,6 +245,7 @@ fn decode(outcome: &ForwardedOutcome) -> ReplyResult {
 
 #[cfg(test)]
 mod tests {
+    use tollgate_limiter::{Acquire, ResourceName};
     use tollgate_replica::call::Query;
 
     use super::*;
@@ -258,6 +265,20 @@ mod tests {
         // which have ids 1 and 2.
         assert_eq!(batch.calls.len(), 3);
         assert_eq!(batch.cancelled, vec![1, 2]);
+    }
+
+    #[tokio::test]
+    async fn other_calls_are_forwarded_while_permit_requests_fill_the_forwarding_queue() {
+        let (queue, queued) = mpsc::channel(FORWARDED_QUEUED_MAX);
+        let calls = Arc::new(ForwardedCalls::new(queue));
+        let acquire = Call::from(Command::from(Acquire::new(ResourceName::new("crm").unwrap())));
+        let forward = |call: &Call| calls.clone().forward(vec![call.clone()]);
+        let _flood: Vec<_> = (0..FORWARDED_QUEUED_MAX).map(|_| forward(&acquire)).collect();
+        assert_eq!(forward(&acquire).single_reply().await, Err(OVERLOADED));
+
+        let before = queued.len();
+        let _query = forward(&Call::Query(Query::Cluster));
+        assert_eq!(queued.len(), before + 1);
     }
 
     #[tokio::test]

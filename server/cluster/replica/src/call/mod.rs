@@ -163,6 +163,14 @@ impl Call {
         }
     }
 
+    /// Whether the call asks for a permit.
+    pub fn is_acquire(&self) -> bool {
+        match self {
+            Call::OfToken { call, .. } => call.is_acquire(),
+            call => matches!(call, Call::Command { command: Command::Acquire(_), .. }),
+        }
+    }
+
     /// Whether the call is a read-only query.
     pub fn is_query(&self) -> bool {
         match self {

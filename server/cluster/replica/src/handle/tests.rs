@@ -2,7 +2,7 @@
 //! a test takes them. One access token may have at most `CALLS_OPEN_MAX / 2` unanswered calls.
 
 use futures_util::StreamExt;
-use tollgate_limiter::{Command, TokenId};
+use tollgate_limiter::{Acquire, Command, ResourceName};
 
 use super::*;
 use crate::call::{Query, Wait};
@@ -11,6 +11,10 @@ const FLOODING_TOKEN: TokenId = TokenId(1);
 const OTHER_TOKEN: TokenId = TokenId(2);
 
 const BATCH_SIZE: usize = 1_024;
+
+fn acquire() -> Call {
+    Command::from(Acquire::new(ResourceName::new("crm").unwrap())).into()
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_full_peer_queue_drops_ordinary_events_but_not_snapshot_results() {
@@ -39,10 +43,37 @@ async fn a_permit_can_be_refunded_while_the_replica_inbox_is_full() {
 }
 
 #[tokio::test]
+async fn other_calls_pass_while_permit_requests_fill_the_inbox() {
+    let (handle, inbox) = replica_handle();
+    let _flood: Vec<_> = (0..CALLS_QUEUED_MAX).map(|_| handle.call_batch(vec![acquire()])).collect();
+    let queued = inbox.calls.len();
+
+    let mut mixed = handle.call_batch(vec![acquire(), Call::Query(Query::Cluster)]);
+    assert_eq!(inbox.calls.len(), queued + 1);
+    let overloaded = Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER });
+    assert_eq!(mixed.next().await.unwrap(), [(0, overloaded)]);
+}
+
+#[tokio::test]
+async fn a_token_whose_permit_requests_fill_its_share_can_make_other_calls_and_leaves_room_for_other_tokens()
+{
+    let (handle, inbox) = replica_handle();
+    let send = |token, call| handle.call_batch(vec![Call::OfToken { token, call: Box::new(call) }]);
+    let flood =
+        |call: Call| (0..CALLS_OPEN_MAX).map(|_| send(FLOODING_TOKEN, call.clone())).collect::<Vec<_>>();
+    let _requests = flood(acquire());
+    let _queries = flood(Call::Query(Query::Cluster));
+    let queued = inbox.calls.len();
+    assert_eq!(queued, (CALLS_OPEN_MAX + SPARE_CALLS_OPEN_MAX) / 2);
+    let _other = send(OTHER_TOKEN, acquire());
+    assert_eq!(inbox.calls.len(), queued + 1);
+}
+
+#[tokio::test]
 async fn a_flood_from_one_token_does_not_block_other_tokens() {
     let (handle, mut inbox) = replica_handle();
     let with_token = |token| {
-        let call = Call::OfToken { token, call: Box::new(Call::Query(Query::Cluster)) };
+        let call = Call::OfToken { token, call: Box::new(acquire()) };
         handle.call_batch(vec![call; BATCH_SIZE])
     };
     let flood: Vec<_> = (0..CALLS_OPEN_MAX / BATCH_SIZE).map(|_| with_token(FLOODING_TOKEN)).collect();
@@ -64,7 +95,8 @@ async fn a_flood_of_waiting_calls_does_not_block_other_tokens() {
     let (handle, inbox) = replica_handle();
     let with_token = |token| {
         let wait = Some(Wait::new(Nanos::from_secs(30), Nanos::ZERO));
-        let call = Call::Command { command: Command::GiveBack(PermitId(1)), attempt: 1, wait, session: None };
+        let command = Acquire::new(ResourceName::new("crm").unwrap()).into();
+        let call = Call::Command { command, attempt: 1, wait, session: None };
         handle.call_batch(vec![Call::OfToken { token, call: Box::new(call) }; BATCH_SIZE])
     };
     let _flood: Vec<_> = (0..CALLS_QUEUED_MAX / BATCH_SIZE).map(|_| with_token(FLOODING_TOKEN)).collect();
@@ -76,7 +108,7 @@ async fn a_flood_of_waiting_calls_does_not_block_other_tokens() {
 #[tokio::test]
 async fn a_forwarded_batch_rejects_only_the_calls_whose_access_token_is_over_its_limit() {
     let (handle, mut inbox) = replica_handle();
-    let with_token = |token| Call::OfToken { token, call: Box::new(Call::Query(Query::Cluster)) };
+    let with_token = |token| Call::OfToken { token, call: Box::new(acquire()) };
     let mut drain_inbox = || std::iter::from_fn(|| inbox.calls.try_recv().ok()).collect::<Vec<_>>();
     let replies: Vec<_> =
         (0..CALLS_OPEN_MAX / 2).map(|_| handle.call_batch(vec![with_token(FLOODING_TOKEN)])).collect();
