@@ -112,6 +112,7 @@ stress() { cargo test --workspace --test stress -- "$@"; }
 
 wire() {
   stress wire::
+  stress memory::
   cargo test --workspace --test high_concurrency
 }
 

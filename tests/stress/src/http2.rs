@@ -23,6 +23,8 @@ pub mod kind {
     pub const SETTINGS: u8 = 4;
     /// Shuts the connection down.
     pub const GOAWAY: u8 = 7;
+    /// Widens a flow-control window.
+    pub const WINDOW_UPDATE: u8 = 8;
     /// Continues a header block.
     pub const CONTINUATION: u8 = 9;
 }

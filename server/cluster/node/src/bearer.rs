@@ -22,7 +22,10 @@ task_local! {
     static RIGHTS: Rights;
 }
 
-/// The bearer outside a request. Token ids begin at 1, so the leader refuses all its calls.
+/// Stands for a caller without a valid token. Token ids begin at 1.
+pub const NO_TOKEN: TokenId = TokenId(0);
+
+/// The bearer outside a request. The leader refuses all its calls.
 static NOBODY: LazyLock<Arc<Bearer>> = LazyLock::new(|| {
     let token = Token {
         name: TokenName::new("nobody").expect("it is a valid name"),
@@ -34,7 +37,7 @@ static NOBODY: LazyLock<Arc<Bearer>> = LazyLock::new(|| {
         share_percent: 1,
         team: None,
     };
-    Arc::new(Bearer { id: TokenId(0), team: TokenId(0), token })
+    Arc::new(Bearer { id: NO_TOKEN, team: NO_TOKEN, token })
 });
 
 /// A caller that has presented a token.
@@ -74,6 +77,14 @@ impl Rights {
             Rights::Token(bearer) => {
                 bearer.token.permissions.administration && bearer.token.covers_everything()
             }
+        }
+    }
+
+    /// The id of the caller's token, if it has one.
+    pub fn token(&self) -> Option<TokenId> {
+        match self {
+            Rights::All | Rights::Anonymous => None,
+            Rights::Token(bearer) => Some(bearer.id),
         }
     }
 

@@ -15,6 +15,7 @@ mod descriptors;
 mod expiry;
 pub mod grpc;
 pub mod http;
+pub mod memory_budget;
 pub mod metrics;
 pub mod monitoring;
 pub mod node;

@@ -32,6 +32,13 @@ pub struct FeedbackLabels {
     pub status: u32,
 }
 
+/// Labels of the metrics of the memory budget.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct RoomLabels {
+    /// `permits` or `others`.
+    pub room: &'static str,
+}
+
 declare_metrics! {
     /// All metrics of a node.
     pub struct Metrics {
@@ -41,6 +48,10 @@ declare_metrics! {
         feedback: Family<FeedbackLabels, Counter>,
         /// API calls that this node responded to, by method and gRPC status code.
         calls: Family<CallLabels, Counter>,
+        /// Memory reserved for calls in progress, by room: permits for permit requests, and others.
+        call_memory_bytes: Family<RoomLabels, Gauge>,
+        /// Calls and batches refused because the memory for calls in progress was used up, by room.
+        call_memory_refusals: Family<RoomLabels, Counter>,
         /// Connections closed because a connection limit was reached, by port.
         connections_refused: Family<PortLabels, Counter>,
         /// Time from the arrival of a permit request to its response, including any wait in the queue.

@@ -11,8 +11,8 @@ use tollgate_replica::{handle::Status, members::NodeId};
 use tollgate_vendors::preset::Presets;
 
 use crate::{
-    access::Access, definition_cache::DefinitionCache, metrics::Metrics, router::Router,
-    transport::connectivity::Connectivity, version::Versions,
+    access::Access, definition_cache::DefinitionCache, memory_budget::MemoryBudget, metrics::Metrics,
+    router::Router, transport::connectivity::Connectivity, version::Versions,
 };
 
 /// One node, as its services see it. Cheap to clone.
@@ -28,6 +28,8 @@ pub struct Node {
     pub status: watch::Receiver<Status>,
     /// The metrics of this node.
     pub metrics: Metrics,
+    /// Bounds the memory of the calls in progress.
+    pub memory: Arc<MemoryBudget>,
     /// The Tollgate versions of this node and of the nodes that it has been connected to.
     pub versions: Versions,
     /// The state of this node's connections to and from the other members.

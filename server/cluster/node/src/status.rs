@@ -167,6 +167,11 @@ impl ApiError {
         ApiError::overloaded(problem)
     }
 
+    /// The error for a call for which the [memory budget](crate::memory_budget) has no room.
+    pub fn no_memory_for_call() -> ApiError {
+        ApiError::overloaded("this node has too many calls in progress")
+    }
+
     /// The error for a token that has so many connections to this node that it could lock out other callers.
     pub fn too_many_connections() -> ApiError {
         let problem = "this token already uses as many connections as this node has left for other tokens: reuse connections, or use another \

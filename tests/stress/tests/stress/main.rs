@@ -10,6 +10,8 @@ mod prefetch;
 
 // These modules need `/proc` or `LD_PRELOAD`.
 #[cfg(target_os = "linux")]
+mod memory;
+#[cfg(target_os = "linux")]
 mod overload;
 #[cfg(target_os = "linux")]
 mod slow_disk;

@@ -14,12 +14,13 @@ use tonic::metadata::MetadataMap;
 
 use super::{
     batch::{Batch, BatchResponse},
-    permit::check_count,
+    permit::{check_count, is_counted, reserve_for_requests},
     routes::RouteFinder,
     rpc::previous_attempts,
 };
 use crate::{
     convert::{acquire::AcquireParser, coalesce, permit::parse_id, session::session},
+    memory_budget::{CALL_BYTES, Reservation},
     node::Node,
     router::RoutedCall,
     status::ApiError,
@@ -35,6 +36,8 @@ pub(super) async fn acquire_all(
     timeout: Duration,
 ) -> Result<v1::AcquirePermitsResponse, ApiError> {
     check_count("requests", requests.len())?;
+    let (mut reservation, has_room) = reserve_for_requests(node, requests.iter());
+    let is_admitted = |request: &v1::AcquirePermitRequest| has_room || !is_counted(request);
     let earlier_attempts = previous_attempts(metadata);
     let mut traced = TracedCalls::new(&node.traces, metadata.as_ref());
     let mut unsent =
@@ -43,13 +46,17 @@ pub(super) async fn acquire_all(
     let mut parser = AcquireParser::new(session(metadata)?);
     let arrived = Deadline::now();
     // Fetch the definitions that are needed to derive a request's operation and cost from its URL path.
-    let route_finder = RouteFinder::load(node, requests.iter()).await;
+    let route_finder = RouteFinder::load(node, requests.iter().filter(|request| is_admitted(request))).await;
     // Parse the requests, using each index as the call's id. An invalid request gets its own error, and does
     // not fail the batch.
     for (index, request) in requests.into_iter().enumerate() {
         // Start the request's trace span.
         traced.acquire(index as u64, &request);
-        let call = parse_request(node, &route_finder, &mut parser, request, timeout);
+        let call = if is_admitted(&request) {
+            parse_request(node, &route_finder, &mut parser, request, timeout)
+        } else {
+            Err(ApiError::no_memory_for_call())
+        };
         match call {
             Ok(mut call) => {
                 call.count_automatic_retries(earlier_attempts);
@@ -64,14 +71,21 @@ pub(super) async fn acquire_all(
         }
     }
 
+    reservation.resize(CALL_BYTES * valid_calls.iter().filter(|call| !call.may_wait()).count());
     let mut batch = Batch::send(node, valid_calls);
-    collect_decisions(&mut batch, &mut traced, &mut unsent).await;
+    collect_decisions(&mut batch, &mut traced, &mut unsent, reservation).await;
     // Empty `unsent`, so that dropping it does not give back the permits that the client is about to receive.
     build_response(mem::take(&mut unsent.decisions))
 }
 
-/// Waits until every call of `batch` is decided or cancelled, and stores the decisions in `unsent`.
-async fn collect_decisions(batch: &mut Batch, traced: &mut TracedCalls, unsent: &mut UnsentDecisions<'_>) {
+/// Waits until every call of `batch` is decided or cancelled, and stores the decisions in `unsent`. A
+/// decided request leaves `reservation`, because the others may wait for an hour.
+async fn collect_decisions(
+    batch: &mut Batch,
+    traced: &mut TracedCalls,
+    unsent: &mut UnsentDecisions<'_>,
+    mut reservation: Reservation,
+) {
     // The earliest time at which a granted permit will have used half of its lifetime.
     let mut cancel_waiting_at: Option<Instant> = None;
     loop {
@@ -88,6 +102,7 @@ async fn collect_decisions(batch: &mut Batch, traced: &mut TracedCalls, unsent: 
             None => batch.next().await,
         };
         let Some(answers) = answers else { break };
+        reservation.shrink_by(CALL_BYTES * answers.iter().filter(|answer| !answer.may_wait).count());
         for BatchResponse { id, answer, .. } in answers {
             if let Ok(answer) = &answer
                 && let Some(lifetime) = usable_for(answer)

@@ -1,4 +1,5 @@
-//! The entry point of every gRPC request: authenticates the caller, and dispatches the request.
+//! The entry point of every gRPC request: authenticates the caller, reserves memory, and dispatches the
+//! request.
 //!
 //! Most methods go to tonic's generated services. An uncompressed `AcquirePermit` takes a fast path directly
 //! to its handler, because clients send tens of thousands a second, and tonic's router and stream codec cost
@@ -8,27 +9,31 @@
 use std::{
     convert::Infallible,
     future::Future,
+    mem,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
 
-use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, Version, header::CONTENT_TYPE};
+use http_body_util::Full;
 use tollgate_net::{accept::RemotePeer, traces::TraceContext};
 use tonic::{Status, body::Body, metadata::MetadataMap, service::Routes};
 use tower::Service;
 use tracing::{Instrument, info_span};
 
 use super::{
-    MESSAGE_BYTES_MAX, list_bound,
-    permit::Permits,
-    rpc::timeout,
-    unary_codec::{ResponseBody, read_request},
+    PREFIX_BYTES, list_bound,
+    permit::{Permits, is_counted},
+    rpc::{finish_rpc, timeout},
+    unary_codec::{ResponseBody, decode_request, read_body},
 };
 use crate::{
     access::{Access, Principal, actor_of},
     actor,
     bearer::{self, Rights},
+    memory_budget::{CALL_BYTES, IncompleteMessage, MemoryBudget, Purpose, Reservation},
     status::ApiError,
 };
 
@@ -51,6 +56,9 @@ const WITHOUT_LEADER: [&str; 3] = [
     "/tollgate.v1.ClusterService/GetLeader",
     "/tollgate.v1.BackupService/ExportBackup",
 ];
+
+/// What a call needs in addition to [`CALL_BYTES`] if it comes through the HTTP routes.
+const HTTP_ROUTE_BYTES: usize = 6 << 10;
 
 /// All gRPC services of the client port.
 #[derive(Clone)]
@@ -158,21 +166,90 @@ impl Services {
 
     /// Passes the request to the fast path or to the generated services.
     fn dispatch(&mut self, rights: Rights, request: Request<Body>) -> ResponseFuture {
+        let memory = &self.permits.node().memory;
         if !takes_fast_path(&request) {
-            return Box::pin(bearer::serve(rights, self.generated.call(list_bound::checked(request))));
+            let reservation = memory.reservation(Purpose::of_path(request.uri().path()), rights.token());
+            let response = serve_generated(self.generated.clone(), memory.clone(), reservation, request);
+            return Box::pin(bearer::serve(rights, response));
         }
+        let reservation = memory.reservation(Purpose::Permits, rights.token());
         let permits = self.permits.clone();
         let (head, body) = request.into_parts();
+        let call_bytes = call_bytes(head.version);
         let metadata = MetadataMap::from_headers(head.headers);
         let extensions = head.extensions;
         // The fast path does all its work before it responds, so the token need not stay set while the body
         // is sent.
         Box::pin(bearer::serve_unary(rights, async move {
-            Ok(acquire_on_fast_path(&permits, &metadata, RemotePeer::of(&extensions), body)
-                .await
-                .unwrap_or_else(Status::into_http))
+            Ok(acquire_on_fast_path(
+                &permits,
+                &metadata,
+                RemotePeer::of(&extensions),
+                body,
+                reservation,
+                call_bytes,
+            )
+            .await
+            .unwrap_or_else(Status::into_http))
         }))
     }
+}
+
+/// What a call needs with a short message. Clients speak gRPC over HTTP/2, so any other version marks a call
+/// from this node's HTTP routes.
+fn call_bytes(version: Version) -> usize {
+    if version == Version::HTTP_2 { CALL_BYTES } else { CALL_BYTES + HTTP_ROUTE_BYTES }
+}
+
+/// Serves a request with tonic's generated services, within the memory budget.
+async fn serve_generated(
+    mut generated: Routes,
+    memory: Arc<MemoryBudget>,
+    mut reservation: Reservation,
+    request: Request<Body>,
+) -> Result<Response<Body>, Infallible> {
+    let client = RemotePeer::of(request.extensions()).cloned();
+    let request = if reservation.purpose() == Purpose::Stream {
+        list_bound::checked(request, IncompleteMessage::new(reservation.another(), client.clone()))
+    } else {
+        match read_unary(&memory, &mut reservation, request).await {
+            Ok(request) => request,
+            Err(status) => return Ok(status.into_http()),
+        }
+    };
+    let response = generated.call(request).await?;
+    reservation.resize(0);
+    Ok(response.map(|body| reservation.count_response(body, client)))
+}
+
+/// Reads and checks the whole message of a unary call, and returns the request with that message as its body.
+async fn read_unary(
+    memory: &MemoryBudget,
+    reservation: &mut Reservation,
+    request: Request<Body>,
+) -> Result<Request<Body>, Status> {
+    let (head, body) = request.into_parts();
+    let read = read_within_budget(memory, reservation, body, call_bytes(head.version)).await?;
+    let mut bytes = read.ok_or_else(|| ApiError::no_memory_for_call().into_status())?;
+    list_bound::check(head.uri.path(), bytes.get(PREFIX_BYTES..).unwrap_or_default())?;
+    if reservation.purpose() != Purpose::Other {
+        // Permit requests count as a message only until they are decoded. Their handler then reserves for
+        // those that do not wait.
+        let empty = reservation.another();
+        bytes = mem::replace(reservation, empty).attach_to(bytes);
+    }
+    Ok(Request::from_parts(head, Body::new(Full::new(bytes))))
+}
+
+/// Returns `None` if the budget has no room for the body, or for a client that sends it slowly.
+async fn read_within_budget(
+    memory: &MemoryBudget,
+    reservation: &mut Reservation,
+    body: Body,
+    call_bytes: usize,
+) -> Result<Option<Bytes>, Status> {
+    let purpose = reservation.purpose();
+    memory.unless_stalled(purpose, read_body(body, reservation, call_bytes)).await.unwrap_or(Ok(None))
 }
 
 fn needs_leader(path: &str) -> bool {
@@ -189,10 +266,19 @@ async fn acquire_on_fast_path(
     metadata: &MetadataMap,
     remote_peer: Option<&RemotePeer>,
     body: Body,
+    mut reservation: Reservation,
+    call_bytes: usize,
 ) -> Result<Response<Body>, Status> {
-    let message = read_request(body, MESSAGE_BYTES_MAX).await?;
+    let node = permits.node();
+    let message = match read_within_budget(&node.memory, &mut reservation, body, call_bytes).await? {
+        Some(bytes) => decode_request(bytes)?,
+        None => finish_rpc(node, "AcquirePermit", Err(ApiError::no_memory_for_call()))?.into_inner(),
+    };
+    if !is_counted(&message) {
+        reservation.resize(0);
+    }
     let (metadata, message, _) = permits.acquire(metadata, remote_peer, message).await?.into_parts();
-    let mut response = Response::new(Body::new(ResponseBody::from_message(&message)));
+    let mut response = Response::new(Body::new(ResponseBody::new(&message, reservation, remote_peer)));
     *response.headers_mut() = metadata.into_headers();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)

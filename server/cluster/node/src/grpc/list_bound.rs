@@ -3,15 +3,13 @@
 //! The bound on a request's bytes is not enough: an empty message in a list takes two bytes on the wire, and
 //! hundreds once it is decoded.
 
-use std::{
-    collections::HashMap,
-    pin::Pin,
-    task::{Context, Poll, ready},
-};
+use std::collections::HashMap;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::stream::try_unfold;
 use http::{Request, Uri};
 use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
 use prost::{
     decode_length_delimiter,
     encoding::{DecodeContext, WireType, decode_key, skip_field},
@@ -21,16 +19,16 @@ use tollgate_definitions::message::Invalid;
 use tonic::{Status, body::Body};
 
 use super::{PREFIX_BYTES, permit::check_count};
-use crate::{descriptors, status::ApiError};
+use crate::{descriptors, memory_budget::IncompleteMessage, status::ApiError};
 
 /// The most messages in all lists of a request together. A full batch with all its alternatives has 9,000.
-const ITEMS_MAX: usize = 30_000;
+pub(crate) const ITEMS_MAX: usize = 30_000;
 
 /// A shorter request cannot exceed [`ITEMS_MAX`], because each item takes at least a key and a length.
 const CHECKED_FROM_BYTES: usize = 2 * ITEMS_MAX;
 
 /// The lists that hold the calls of a batch or of a stream's message.
-const CALL_LISTS: [&str; 2] = ["requests", "calls"];
+pub(crate) const CALL_LISTS: [&str; 2] = ["requests", "calls"];
 
 /// Checks the encoded request of the method at `path`. The decoder reports a malformed request later.
 pub(super) fn check(path: &str, request: &[u8]) -> Result<(), Status> {
@@ -43,10 +41,14 @@ pub(super) fn check(path: &str, request: &[u8]) -> Result<(), Status> {
     check_items(&items_by_field).map_err(|invalid| ApiError::from(invalid).into_status())
 }
 
-/// Makes the body of a request fail at the first message that [`check`] refuses.
-pub(super) fn checked(request: Request<Body>) -> Request<Body> {
+/// Makes the body of a streaming request fail at the first message that [`check`] refuses, and counts each
+/// message in `incomplete` while it arrives.
+pub(super) fn checked(request: Request<Body>, incomplete: IncompleteMessage) -> Request<Body> {
     let uri = request.uri().clone();
-    request.map(|body| Body::new(CheckedBody { body, uri, unchecked: BytesMut::new() }))
+    request.map(|body| {
+        let checked = CheckedBody { body, uri, unchecked: BytesMut::new(), incomplete };
+        Body::new(StreamBody::new(try_unfold(checked, CheckedBody::next_frame)))
+    })
 }
 
 /// Fails if all lists together have too many items. The error names the field with the most items.
@@ -60,8 +62,12 @@ fn check_items(items_by_field: &HashMap<String, usize>) -> Result<(), Invalid> {
     if CALL_LISTS.contains(&field.as_str()) {
         check_count(field, items)?;
     }
-    let problem = format_args!("has {items} items, and all lists together may have {ITEMS_MAX}");
-    Err(Invalid::field(field, problem))
+    Err(too_many_items(field, items))
+}
+
+/// The error for a request whose lists exceed [`ITEMS_MAX`], and in which `field` has the most `items`.
+pub(crate) fn too_many_items(field: &str, items: usize) -> Invalid {
+    Invalid::field(field, format_args!("has {items} items, and all lists together may have {ITEMS_MAX}"))
 }
 
 /// Counts the messages in the lists of `message` and of its nested messages, by the name of the list. Returns
@@ -99,9 +105,20 @@ struct CheckedBody {
     /// A copy of the incomplete message. It stays small, because tonic stops reading at a prefix that
     /// declares too many bytes.
     unchecked: BytesMut,
+    incomplete: IncompleteMessage,
 }
 
 impl CheckedBody {
+    async fn next_frame(mut self) -> Result<Option<(Frame<Bytes>, CheckedBody)>, Status> {
+        let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
+        if let Some(data) = frame.data_ref() {
+            self.receive(data)?;
+            // tonic has a copy too.
+            self.incomplete.grow_to(2 * self.unchecked.len()).await;
+        }
+        Ok(Some((frame, self)))
+    }
+
     /// Checks each message that `data` completes.
     fn receive(&mut self, data: &[u8]) -> Result<(), Status> {
         self.unchecked.extend_from_slice(data);
@@ -110,30 +127,11 @@ impl CheckedBody {
             let Some(message) = self.unchecked.get(PREFIX_BYTES..end) else { return Ok(()) };
             check(self.uri.path(), message)?;
             self.unchecked.advance(end);
+            self.incomplete.complete();
         }
         // Free the buffer, which an idle stream would otherwise keep.
         self.unchecked = BytesMut::from(&self.unchecked[..]);
         Ok(())
-    }
-}
-
-impl http_body::Body for CheckedBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?;
-        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
-            self.receive(data)?;
-        }
-        Poll::Ready(frame.map(Ok))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
     }
 }
 

@@ -26,6 +26,7 @@ pub mod routes;
 mod rpc;
 mod stream;
 mod stream_calls;
+mod stream_memory;
 mod token;
 mod unary_codec;
 mod work_report;
@@ -48,11 +49,19 @@ use tonic_reflection::server::Builder as Reflection;
 
 use self::response_memory_limit::ResponseMemoryLimit;
 pub use self::{direct::Services, unary_codec::PREFIX_BYTES};
+pub(crate) use self::{
+    list_bound::{CALL_LISTS, ITEMS_MAX, too_many_items},
+    permit::{CALLS_MAX, check_count},
+};
 use crate::node::Node;
 
 /// The largest message of any call. For single acquires, renewals and releases, the limit is
 /// [`permit::UNARY_BYTES_MAX`].
 pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+/// The largest request of the health service. Probes are outside the memory budget, so that a full node is
+/// not restarted as dead.
+const PROBE_BYTES_MAX: usize = 4 << 10;
 
 /// Creates all gRPC services of the client port.
 pub fn services(node: Node) -> Services {
@@ -95,7 +104,9 @@ pub fn services(node: Node) -> Services {
             OverviewServiceServer::new(overview::Overview::new(node.clone()))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         ))
-        .add_service(HealthServer::new(health::HealthProbe::new(node)))
+        .add_service(
+            HealthServer::new(health::HealthProbe::new(node)).max_decoding_message_size(PROBE_BYTES_MAX),
+        )
         .add_service(reflection().build_v1().expect(DESCRIPTORS))
         .add_service(reflection().build_v1alpha().expect(DESCRIPTORS));
     Services::new(access, permits, routes.routes().prepare())

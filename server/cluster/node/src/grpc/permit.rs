@@ -34,6 +34,7 @@ use crate::{
         coalesce, decision, permit,
         session::{heartbeat, session},
     },
+    memory_budget::{CALL_BYTES, Purpose, Reservation},
     node::Node,
     router::RoutedCall,
     status::ApiError,
@@ -56,6 +57,10 @@ impl Permits {
     /// Creates the service.
     pub fn new(node: Node) -> Permits {
         Permits { node: Arc::new(node), connection_wait_limit: ConnectionWaitLimit::default() }
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.node
     }
 
     /// Serves `AcquirePermit`. Both tonic's generated service and the faster hand-written path in `direct.rs`
@@ -125,6 +130,10 @@ impl PermitService for Permits {
         request: Request<v1::AcquirePermitRequest>,
     ) -> Result<Response<v1::AcquirePermitResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
+        let (_reservation, has_room) = reserve_for_requests(&self.node, [&request].into_iter());
+        if !has_room {
+            return finish_rpc(&self.node, "AcquirePermit", Err(ApiError::no_memory_for_call()));
+        }
         self.acquire(&metadata, RemotePeer::of(&extensions), request).await
     }
 
@@ -229,6 +238,23 @@ impl PermitService for Permits {
         };
         finish_rpc(&self.node, "StreamPermits", answers)
     }
+}
+
+/// Reserves memory for those of `requests` that have no `max_wait`, either for all or for none. Also returns
+/// whether there was room.
+pub(super) fn reserve_for_requests<'r>(
+    node: &Node,
+    requests: impl Iterator<Item = &'r v1::AcquirePermitRequest>,
+) -> (Reservation, bool) {
+    let counted = requests.filter(|request| is_counted(request)).count();
+    let mut reservation = node.memory.reservation(Purpose::Permits, bearer::rights().token());
+    let has_room = reservation.try_resize(counted * CALL_BYTES);
+    (reservation, has_room)
+}
+
+/// Whether a decoded request counts against the memory budget.
+pub(super) fn is_counted(request: &v1::AcquirePermitRequest) -> bool {
+    acquire::max_wait(request).is_zero()
 }
 
 /// Asks the leader to decide one permit request. Rarely used branches box their futures, to keep this
@@ -355,7 +381,7 @@ fn connection<T>(request: &Request<T>) -> Option<SocketAddr> {
 }
 
 /// Checks that a list has 1 to [`CALLS_MAX`] entries.
-pub(super) fn check_count(field: &str, count: usize) -> Result<(), Invalid> {
+pub(crate) fn check_count(field: &str, count: usize) -> Result<(), Invalid> {
     match count {
         1..=CALLS_MAX => Ok(()),
         _ => Err(Invalid::field(field, format_args!("must be 1 to {CALLS_MAX}, not {count}"))),

@@ -24,6 +24,7 @@ use super::{
     routes::RouteFinder,
     rpc::{TIMEOUT_DEFAULT, TIMEOUT_MAX},
     stream_calls::StreamCalls,
+    stream_memory::{MessageMemory, as_acquire},
 };
 use crate::{
     access::{Principal, TOKEN_REQUIRED},
@@ -101,6 +102,7 @@ struct MessageContext {
     rules: HashMap<PermitId, FeedbackRules>,
     /// The node's interpretations of those responses, by the id of the call.
     interpretations: HashMap<u64, Interpretation>,
+    memory: Arc<MessageMemory>,
 }
 
 impl StreamState {
@@ -157,7 +159,7 @@ impl StreamState {
         &mut self,
         message: Result<Option<v1::StreamPermitsRequest>, Status>,
     ) -> Result<(), Status> {
-        let Some(message) = message.map_err(oversize_as_invalid_argument)? else {
+        let Some(mut message) = message.map_err(oversize_as_invalid_argument)? else {
             self.phase = Phase::Draining;
             return Ok(());
         };
@@ -166,6 +168,12 @@ impl StreamState {
             return Err(ApiError::unauthenticated(TOKEN_REQUIRED).into_status());
         }
         check_message(&message).map_err(|invalid| ApiError::from(invalid).into_status())?;
+
+        let memory = Arc::new(MessageMemory::reserve(&self.node, &message.calls));
+        for call in message.calls.extract_if(.., |call| !memory.admits(call)) {
+            self.in_flight.begin_span(call.id, call.call.as_ref());
+            self.in_flight.refuse(call.id, ApiError::no_memory_for_call());
+        }
 
         // Fetch the definitions and feedback rules once for the whole message.
         let route_finder = RouteFinder::load(&self.node, message.calls.iter().filter_map(as_acquire)).await;
@@ -181,6 +189,7 @@ impl StreamState {
             route_finder,
             rules,
             interpretations: HashMap::new(),
+            memory,
         };
         let mut batch = Vec::with_capacity(message.calls.len());
         let arrived = Deadline::now();
@@ -193,7 +202,7 @@ impl StreamState {
             }
         }
         if !batch.is_empty() {
-            self.in_flight.start_batch(&self.node, batch, context.interpretations);
+            self.in_flight.start_batch(&self.node, batch, context.interpretations, &context.memory);
         }
         for id in message.cancelled {
             self.in_flight.cancel(id);
@@ -215,7 +224,7 @@ impl StreamState {
         let mut parsed = match call.call {
             // Fetching the rules from the leader must not hold up the other calls of the message.
             Some(stream_call::Call::Release(request)) if request.feedback.is_some() && rules.is_none() => {
-                self.start_single_release(call.id, request, timeout)?;
+                self.start_single_release(call.id, request, timeout, context.memory.clone())?;
                 return Ok(None);
             }
             Some(stream_call::Call::Acquire(request)) => {
@@ -245,6 +254,7 @@ impl StreamState {
         id: u64,
         request: v1::ReleasePermitRequest,
         timeout: Duration,
+        memory: Arc<MessageMemory>,
     ) -> Result<(), ApiError> {
         let may_wait = false;
         self.in_flight.admit(may_wait)?;
@@ -254,15 +264,8 @@ impl StreamState {
             let answer = release(&node, request, earlier_attempts, timeout).await.map(Answer::Released);
             BatchResponse { id, may_wait, answer }
         };
-        self.in_flight.start_single(id, released.boxed());
+        self.in_flight.start_single(id, released.boxed(), memory);
         Ok(())
-    }
-}
-
-fn as_acquire(call: &v1::StreamCall) -> Option<&v1::AcquirePermitRequest> {
-    match &call.call {
-        Some(stream_call::Call::Acquire(request)) => Some(request),
-        _ => None,
     }
 }
 

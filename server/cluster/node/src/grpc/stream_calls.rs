@@ -22,6 +22,7 @@ use super::{
     batch::{Batch, BatchResponse},
     feedback::Interpretation,
     permit::CALLS_MAX,
+    stream_memory::MessageMemory,
 };
 use crate::{node::Node, open_calls::OpenCalls, router::RoutedCall, status::ApiError, traces::TracedCalls};
 
@@ -45,10 +46,16 @@ pub struct StreamCalls {
     /// Calls that are not part of a batch.
     single: FuturesUnordered<Abortable<BoxFuture<'static, BatchResponse>>>,
     /// Counts the calls in `batches` and `single`, and finds the cancel handle of each by its id.
-    open_calls: OpenCalls<Cancel>,
+    open_calls: OpenCalls<OpenCall>,
     /// Responses that are not sent yet.
     unsent_answers: Vec<v1::StreamAnswer>,
     traced: TracedCalls,
+}
+
+struct OpenCall {
+    cancel: Cancel,
+    /// Keeps the reservations of the call's message. `None` if the call may wait in the queue.
+    _memory: Option<Arc<MessageMemory>>,
 }
 
 /// The handle that cancels an open call.
@@ -109,11 +116,14 @@ impl StreamCalls {
         node: &Arc<Node>,
         calls: Vec<RoutedCall>,
         interpretations: HashMap<u64, Interpretation>,
+        memory: &Arc<MessageMemory>,
     ) {
         let ids: Vec<_> = calls.iter().map(|call| (call.id, call.may_wait())).collect();
         let batch = Batch::send(node, calls).with_interpretations(interpretations);
         for (index, (id, may_wait)) in ids.into_iter().enumerate() {
-            self.open_calls.insert(id, may_wait, Cancel::InBatch(batch.canceller(index)));
+            let cancel = Cancel::InBatch(batch.canceller(index));
+            let _memory = if may_wait { None } else { Some(memory.clone()) };
+            self.open_calls.insert(id, may_wait, OpenCall { cancel, _memory });
         }
         self.batches.push(batch);
     }
@@ -121,11 +131,20 @@ impl StreamCalls {
     /// Starts a call on its own instead of in a batch. Use it for a call that takes several steps, such as a
     /// release whose feedback rules must come from the leader. The call must not wait in the queue, and
     /// `admit` must already have counted it.
-    pub fn start_single(&mut self, id: u64, call: BoxFuture<'static, BatchResponse>) {
+    pub fn start_single(
+        &mut self,
+        id: u64,
+        call: BoxFuture<'static, BatchResponse>,
+        memory: Arc<MessageMemory>,
+    ) {
         let (handle, registration) = AbortHandle::new_pair();
         self.single.push(Abortable::new(call, registration));
         let may_wait = false;
-        self.open_calls.insert(id, may_wait, Cancel::Single(handle));
+        self.open_calls.insert(
+            id,
+            may_wait,
+            OpenCall { cancel: Cancel::Single(handle), _memory: Some(memory) },
+        );
     }
 
     /// Responds with an error to a call that is rejected before it is sent to the leader.
@@ -137,7 +156,7 @@ impl StreamCalls {
 
     /// Cancels the call, if it is open; it gets no response.
     pub fn cancel(&mut self, id: u64) {
-        match self.open_calls.remove(id) {
+        match self.open_calls.remove(id).map(|call| call.cancel) {
             Some(Cancel::InBatch(canceller)) => canceller.cancel(),
             Some(Cancel::Single(handle)) => handle.abort(),
             None => return,

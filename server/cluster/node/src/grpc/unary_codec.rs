@@ -1,5 +1,5 @@
-//! Decodes the request and encodes the response of `AcquirePermit`, for the fast path in `direct.rs`. Each
-//! body holds exactly one uncompressed gRPC message.
+//! Reads the body of a unary call. For the fast path in `direct.rs`, also decodes the request and encodes the
+//! response of `AcquirePermit`, whose bodies each hold exactly one uncompressed gRPC message.
 
 use std::{
     mem,
@@ -12,30 +12,55 @@ use http::{HeaderMap, HeaderValue};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use prost::Message;
+use tollgate_net::accept::RemotePeer;
 use tollgate_proto::v1::{AcquirePermitRequest, AcquirePermitResponse};
 use tonic::{Status, body::Body};
 
-use super::{direct::ACQUIRE_PERMIT_PATH, list_bound};
+use super::{MESSAGE_BYTES_MAX, direct::ACQUIRE_PERMIT_PATH, list_bound};
+use crate::memory_budget::{BUFFER_FACTOR, PROTOBUF_FACTOR, Reservation, Unsent};
 
 /// The prefix of each gRPC message: one byte says whether it is compressed, and four hold its length.
 pub const PREFIX_BYTES: usize = 5;
 
-/// Reads the request's single message, which nearly always arrives in one data frame.
-pub(super) async fn read_request(mut body: Body, bytes_max: usize) -> Result<AcquirePermitRequest, Status> {
+/// Reads the body of a unary call, which nearly always arrives in one data frame. Grows `reservation` to the
+/// memory for decoding it, and to at least `call_bytes`. Returns `None` if the budget has no room for that.
+///
+/// Reading stops early at a body that cannot be one valid message, and the decoder then reports the fault.
+pub(super) async fn read_body(
+    mut body: Body,
+    reservation: &mut Reservation,
+    call_bytes: usize,
+) -> Result<Option<Bytes>, Status> {
+    if !reservation.try_buffer(call_bytes) {
+        return Ok(None);
+    }
     let mut bytes = next_frame(&mut body).await?.unwrap_or_default();
-    let mut declared_length = length_with_prefix(&bytes, bytes_max)?;
     if !body.is_end_stream() {
-        // Join the frames. Stop as soon as the body is longer than its prefix declares.
-        let mut received = BytesMut::from(bytes);
-        while declared_length.is_none_or(|declared_length| received.len() <= declared_length)
-            && let Some(frame) = next_frame(&mut body).await?
-        {
+        let mut received = BytesMut::from(&bytes[..]);
+        // The frame is a slice of the connection's read buffer, and would keep all of it alive.
+        drop(bytes);
+        while may_be_one_message(&received) {
+            if !reservation.try_buffer(call_bytes.max(BUFFER_FACTOR * received.len())) {
+                return Ok(None);
+            }
+            let Some(frame) = next_frame(&mut body).await? else { break };
             received.extend_from_slice(&frame);
-            declared_length = length_with_prefix(&received, bytes_max)?;
         }
         bytes = received.freeze();
     }
-    if declared_length != Some(bytes.len()) {
+    Ok(reservation.try_resize(call_bytes.max(PROTOBUF_FACTOR * bytes.len())).then_some(bytes))
+}
+
+/// Whether `received` is a message of an allowed size, or the beginning of such a message.
+fn may_be_one_message(received: &[u8]) -> bool {
+    let Some(mut length) = received.get(1..PREFIX_BYTES) else { return true };
+    let length = length.get_u32() as usize;
+    length <= MESSAGE_BYTES_MAX && received.len() <= PREFIX_BYTES + length
+}
+
+/// Decodes the whole body of an `AcquirePermit` call.
+pub(super) fn decode_request(mut bytes: Bytes) -> Result<AcquirePermitRequest, Status> {
+    if length_with_prefix(&bytes, MESSAGE_BYTES_MAX)? != Some(bytes.len()) {
         return Err(Status::internal("the request body must be exactly one message of the declared length"));
     }
     bytes.advance(PREFIX_BYTES);
@@ -70,14 +95,24 @@ async fn next_frame(body: &mut Body) -> Result<Option<Bytes>, Status> {
 }
 
 /// The body of a response: one message, then trailers with the status OK.
-pub(super) enum ResponseBody {
+pub(super) struct ResponseBody {
+    progress: Progress,
+    _unsent: Unsent,
+}
+
+enum Progress {
     BeforeMessage(Bytes),
     BeforeTrailers,
     Ended,
 }
 
 impl ResponseBody {
-    pub(super) fn from_message(message: &AcquirePermitResponse) -> ResponseBody {
+    /// Encodes `message`, which takes over the `reservation` of its call.
+    pub(super) fn new(
+        message: &AcquirePermitResponse,
+        reservation: Reservation,
+        client: Option<&RemotePeer>,
+    ) -> ResponseBody {
         let length = message.encoded_len();
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
         // Mark the message as uncompressed.
@@ -86,7 +121,10 @@ impl ResponseBody {
         // vendor call result.
         bytes.put_u32(length as u32);
         message.encode_raw(&mut bytes);
-        ResponseBody::BeforeMessage(bytes.into())
+        ResponseBody {
+            progress: Progress::BeforeMessage(bytes.into()),
+            _unsent: reservation.into_unsent(length, client),
+        }
     }
 }
 
@@ -98,22 +136,22 @@ impl http_body::Body for ResponseBody {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = match mem::replace(&mut *self, ResponseBody::Ended) {
-            ResponseBody::BeforeMessage(message) => {
-                *self = ResponseBody::BeforeTrailers;
+        let frame = match mem::replace(&mut self.progress, Progress::Ended) {
+            Progress::BeforeMessage(message) => {
+                self.progress = Progress::BeforeTrailers;
                 Frame::data(message)
             }
-            ResponseBody::BeforeTrailers => {
+            Progress::BeforeTrailers => {
                 let mut trailers = HeaderMap::with_capacity(1);
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 Frame::trailers(trailers)
             }
-            ResponseBody::Ended => return Poll::Ready(None),
+            Progress::Ended => return Poll::Ready(None),
         };
         Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, ResponseBody::Ended)
+        matches!(self.progress, Progress::Ended)
     }
 }

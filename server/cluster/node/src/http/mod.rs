@@ -7,6 +7,7 @@
 mod browser;
 mod connect;
 mod dashboard;
+mod json_bound;
 mod machine_names;
 mod offload;
 mod openapi;
@@ -30,8 +31,10 @@ use axum::{
     middleware::from_fn_with_state,
     response::{self, IntoResponse},
 };
-use http::{Request, Response};
-use tollgate_net::grpc::is_grpc;
+use futures_util::TryFutureExt;
+use http::{Extensions, Request, Response};
+use tollgate_limiter::TokenId;
+use tollgate_net::{accept::RemotePeer, grpc::is_grpc};
 use tonic::{Status, body::Body};
 use tower::{Service, ServiceBuilder, ServiceExt, service_fn, util::BoxCloneSyncService};
 use tower_http::{
@@ -43,7 +46,7 @@ use tower_http::{
 };
 
 pub(crate) use self::browser::cross_site_error;
-use crate::{grpc, node::Node};
+use crate::{access::Principal, bearer::NO_TOKEN, grpc, memory_budget::Purpose, node::Node};
 
 /// Minimum response size in bytes for compression. For smaller responses, compression costs more time than it
 /// saves.
@@ -65,6 +68,25 @@ pub struct Services {
 struct SharedState {
     node: Arc<Node>,
     grpc: grpc::Services,
+}
+
+/// An extension of each HTTP request: the token against whose share of the memory budget it counts.
+#[derive(Clone, Copy)]
+struct Caller(Option<TokenId>);
+
+impl Caller {
+    /// A body may be read before its caller is authenticated, so all unknown callers share one token's room.
+    fn of(node: &Node, request: &Request<Body>) -> Caller {
+        Caller(match node.access.identify_locally(request.headers(), RemotePeer::of(request.extensions())) {
+            Some(Principal::Anonymous | Principal::Administrator) => None,
+            Some(Principal::Bearer(bearer)) => Some(bearer.id),
+            None => Some(NO_TOKEN),
+        })
+    }
+
+    fn token(extensions: &Extensions) -> Option<TokenId> {
+        extensions.get::<Caller>()?.0
+    }
 }
 
 /// Creates the client port's service.
@@ -109,6 +131,21 @@ fn refusal_response(request: &extract::Request, status: Status) -> response::Res
     }
 }
 
+impl Services {
+    /// Serves a request with the HTTP routes. Its response counts against the memory budget until it is sent.
+    fn serve_web(
+        &self,
+        mut request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
+        let caller = Caller::of(&self.node, &request);
+        request.extensions_mut().insert(caller);
+        let reservation = self.node.memory.reservation(Purpose::of_path(request.uri().path()), caller.0);
+        let client = RemotePeer::of(request.extensions()).cloned();
+        let response = self.web.clone().oneshot(request);
+        response.map_ok(|response| response.map(|body| reservation.count_response(body, client)))
+    }
+}
+
 impl Service<Request<Body>> for Services {
     type Response = Response<Body>;
     type Error = Infallible;
@@ -120,7 +157,7 @@ impl Service<Request<Body>> for Services {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         if !is_grpc(&request) {
-            return Box::pin(self.web.clone().oneshot(request));
+            return Box::pin(self.serve_web(request));
         }
         match browser::cross_site_grpc_error(&self.node, &request) {
             Some(status) => Box::pin(ready(Ok(status.into_http()))),

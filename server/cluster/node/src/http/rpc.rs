@@ -11,7 +11,10 @@ use http_body_util::{BodyExt, Full};
 use tonic::{Status, body::Body};
 use tower::Service;
 
-use crate::grpc::{self, PREFIX_BYTES};
+use crate::{
+    grpc::{self, PREFIX_BYTES},
+    memory_budget::Reservation,
+};
 
 /// Request headers that are forwarded to the gRPC service.
 const FORWARDED_HEADERS: [&str; 5] = [
@@ -33,15 +36,27 @@ pub struct RpcResponse {
     pub message: Bytes,
 }
 
+/// Makes an encoded message the body of a unary call.
+pub fn frame(message: &[u8]) -> Bytes {
+    add_envelope(NO_FLAGS, message)
+}
+
+/// Like [`frame`]. The body holds `reservation` until the gRPC service has decoded it, and has made its own.
+pub fn frame_with(message: Bytes, mut reservation: Reservation) -> Bytes {
+    reservation.resize(message.len());
+    reservation.attach_to(frame(&message))
+}
+
 /// Calls the unary method at `path`, with the credentials and connection details of the HTTP request `head`.
+/// `framed` is the request message from [`frame`].
 pub async fn call(
     grpc: grpc::Services,
     path: &str,
     head: &Parts,
     timeout: Option<Duration>,
-    message: &[u8],
+    framed: Bytes,
 ) -> Result<RpcResponse, Status> {
-    let mut request = grpc_request(path, head, Body::new(Full::new(add_envelope(NO_FLAGS, message))));
+    let mut request = grpc_request(path, head, Body::new(Full::new(framed)));
     if let Some(timeout) = timeout {
         request.headers_mut().insert("grpc-timeout", grpc_timeout(timeout));
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 pub use self::{
-    read::{Bytes, read},
+    read::{Bytes, read, read_object},
     write::write,
 };
 

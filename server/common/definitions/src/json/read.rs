@@ -5,7 +5,7 @@
 use std::{collections::HashMap, fmt};
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
-use serde_json::Value as Json;
+use serde_json::{Map, Value as Json};
 
 use super::values::Shown;
 use crate::{
@@ -13,6 +13,10 @@ use crate::{
     nearest,
     reflect::{DURATION, TIMESTAMP, is_duration, is_headers, oneof},
 };
+
+/// No list of the API may have more messages. Reading stops at a longer list, because each message in it
+/// could take kilobytes.
+const LISTED_MESSAGES_MAX: usize = 1_000;
 
 /// How to read a string in a field of bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,6 +36,21 @@ pub fn read(descriptor: &MessageDescriptor, json: &Json, bytes: Bytes) -> Result
     let mut reader = Reader { faults: Fields::default(), bytes };
     let message = reader.message(descriptor, json, FieldPath::Root);
     reader.faults.finish(message)
+}
+
+/// Like [`read`], for the entries of an object.
+///
+/// # Errors
+///
+/// Names every field that is wrong.
+pub fn read_object(
+    descriptor: &MessageDescriptor,
+    entries: &Map<String, Json>,
+    bytes: Bytes,
+) -> Result<DynamicMessage, Invalid> {
+    let mut reader = Reader { faults: Fields::default(), bytes };
+    let message = reader.object(descriptor, entries, FieldPath::Root);
+    reader.faults.finish(Some(message))
 }
 
 pub(super) struct Reader {
@@ -83,7 +102,15 @@ impl Reader {
         let Json::Object(entries) = json else {
             return self.reject(place, format_args!("must be an object, not {}", Shown(json)));
         };
+        Some(self.object(descriptor, entries, place))
+    }
 
+    fn object(
+        &mut self,
+        descriptor: &MessageDescriptor,
+        entries: &Map<String, Json>,
+        place: FieldPath<'_>,
+    ) -> DynamicMessage {
         let mut message = DynamicMessage::new(descriptor.clone());
         for (name, json) in entries {
             if let Some((field, encoding)) = self.find_field(descriptor, name) {
@@ -94,7 +121,7 @@ impl Reader {
                 self.reject::<()>(FieldPath::Field(&place, name), problem);
             }
         }
-        Some(message)
+        message
     }
 
     /// Sets one field of `message` from `json`, or records why it cannot be set.
@@ -148,6 +175,13 @@ impl Reader {
         let Json::Array(items) = json else {
             return self.reject(place, format_args!("must be a list, not {}", Shown(json)));
         };
+        if items.len() > LISTED_MESSAGES_MAX && field.kind().as_message().is_some() {
+            let problem = format_args!(
+                "has {} items, and no list may have more than {LISTED_MESSAGES_MAX}",
+                items.len()
+            );
+            return self.reject(place, problem);
+        }
         let mut values = Vec::new();
         for (index, item) in items.iter().enumerate() {
             if let Some(value) = self.value(&field.kind(), item, FieldPath::Item(&place, index)) {
@@ -207,7 +241,7 @@ fn is_oneof_tag(
     descriptor: &MessageDescriptor,
     name: &str,
     json: &Json,
-    entries: &serde_json::Map<String, Json>,
+    entries: &Map<String, Json>,
 ) -> bool {
     // Protobuf wraps each `optional` field in a synthetic `oneof`, which does not count.
     let is_kind = |oneof: prost_reflect::OneofDescriptor| !oneof.is_synthetic() && oneof.name() == name;

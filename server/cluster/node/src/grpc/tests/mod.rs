@@ -12,6 +12,7 @@ mod feedback;
 mod health;
 mod invalid_input;
 mod life_cycles;
+mod memory;
 mod names;
 mod plan;
 mod random_messages;
@@ -53,6 +54,7 @@ use self::{
 use super::services;
 use crate::{
     access::{Access, AccessRules},
+    memory_budget::MemoryBudget,
     metrics::Metrics,
     node::{Node, UnknownVendors},
     router::{Forward, Router},
@@ -209,12 +211,14 @@ fn build_node(handle: &ReplicaHandle, presets: Presets) -> Node {
         Default::default(),
     );
     let stopping = CancellationToken::new();
+    let metrics = Metrics::new(&mut Registry::default());
     Node {
         cluster: "test".into(),
         id: NODE_ID,
         router,
         status: handle.status(),
-        metrics: Metrics::new(&mut Registry::default()),
+        memory: MemoryBudget::new(&metrics),
+        metrics,
         versions: Versions::default(),
         connectivity: Connectivity::default(),
         presets: Arc::new(presets),

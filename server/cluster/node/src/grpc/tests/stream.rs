@@ -10,7 +10,7 @@ use v1::{stream_answer::Answer, stream_call};
 
 use super::*;
 
-async fn open_stream(
+pub(super) async fn open_stream(
     node: &TestNode,
 ) -> (mpsc::Sender<v1::StreamPermitsRequest>, Streaming<v1::StreamPermitsResponse>) {
     let (sender, receiver) = mpsc::channel(4);
@@ -18,11 +18,11 @@ async fn open_stream(
     (sender, answers)
 }
 
-fn acquire_call(id: u64, request: v1::AcquirePermitRequest) -> v1::StreamCall {
+pub(super) fn acquire_call(id: u64, request: v1::AcquirePermitRequest) -> v1::StreamCall {
     v1::StreamCall { id, call: Some(stream_call::Call::Acquire(request)), timeout: None }
 }
 
-fn message(calls: Vec<v1::StreamCall>) -> v1::StreamPermitsRequest {
+pub(super) fn message(calls: Vec<v1::StreamCall>) -> v1::StreamPermitsRequest {
     v1::StreamPermitsRequest { calls, cancelled: vec![] }
 }
 
@@ -34,7 +34,7 @@ fn is_first_call_cancelled(node: &TestNode) -> bool {
 }
 
 /// Reads at least `count` responses, and returns a summary of each by call id.
-async fn read_answers(
+pub(super) async fn read_answers(
     answers: &mut Streaming<v1::StreamPermitsResponse>,
     count: usize,
 ) -> BTreeMap<u64, String> {

@@ -12,7 +12,7 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tollgate_definitions::json;
 use tonic::Status;
 
-use crate::{http::plain::body, status::ApiError};
+use crate::{http::plain::body::Json, status::ApiError};
 
 /// The format of messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,17 +42,11 @@ impl Codec {
         }
     }
 
-    /// Decodes a client's message to protobuf. JSON may also have the looser forms of [`json::read`].
-    pub fn decode(self, descriptor: &MessageDescriptor, message: Bytes) -> Result<Bytes, Status> {
+    /// Checks a client's message against the bounds of its format.
+    pub fn check(self, message: Bytes) -> Result<Undecoded, Status> {
         match self {
-            Codec::Proto => Ok(message),
-            Codec::Json => {
-                let json = body::json(&message).map_err(ApiError::into_status)?;
-                match json::read(descriptor, &json, json::Bytes::Base64) {
-                    Ok(message) => Ok(message.encode_to_vec().into()),
-                    Err(invalid) => Err(ApiError::from(invalid).into_status()),
-                }
-            }
+            Codec::Proto => Ok(Undecoded::Proto(message)),
+            Codec::Json => Json::check(message).map(Undecoded::Json).map_err(ApiError::into_status),
         }
     }
 
@@ -66,6 +60,34 @@ impl Codec {
                     DynamicMessage::decode(descriptor.clone(), message).map_err(|e| internal(&e))?;
                 serde_json::to_vec(&message).map(Bytes::from).map_err(|e| internal(&e))
             }
+        }
+    }
+}
+
+/// A client's message, for whose decoding memory must be reserved first.
+pub enum Undecoded {
+    Json(Json),
+    Proto(Bytes),
+}
+
+impl Undecoded {
+    /// The bytes that [`Undecoded::into_protobuf`] may need.
+    pub fn memory(&self) -> usize {
+        match self {
+            Undecoded::Json(json) => json.memory,
+            Undecoded::Proto(message) => message.len(),
+        }
+    }
+
+    /// Converts the message to protobuf. JSON may also have the looser forms of [`json::read`].
+    pub fn into_protobuf(self, descriptor: &MessageDescriptor) -> Result<Bytes, Status> {
+        let json = match self {
+            Undecoded::Json(json) => json.decode().map_err(ApiError::into_status)?,
+            Undecoded::Proto(message) => return Ok(message),
+        };
+        match json::read(descriptor, &json, json::Bytes::Base64) {
+            Ok(message) => Ok(message.encode_to_vec().into()),
+            Err(invalid) => Err(ApiError::from(invalid).into_status()),
         }
     }
 }

@@ -16,6 +16,7 @@ use http_body_util::{BodyExt, StreamBody};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use serde_json::json;
 use tollgate_definitions::message::Invalid;
+use tollgate_net::accept::RemotePeer;
 use tonic::{Code, Status, body::Body};
 
 use super::{
@@ -25,7 +26,8 @@ use super::{
 };
 use crate::{
     grpc::{MESSAGE_BYTES_MAX, PREFIX_BYTES},
-    http::{SharedState, rpc},
+    http::{Caller, SharedState, rpc},
+    memory_budget::{IncompleteMessage, Purpose},
     status::ApiError,
 };
 
@@ -58,8 +60,10 @@ pub async fn call(
             &Status::unimplemented(problem),
         );
     }
-    let requests =
-        requests_to_grpc(MessageReader::new(Body::new(body), MESSAGE_BYTES_MAX, codec, method.input()));
+    let reservation = state.node.memory.reservation(Purpose::Stream, Caller::token(&head.extensions));
+    let incomplete = IncompleteMessage::new(reservation, RemotePeer::of(&head.extensions).cloned());
+    let requests = MessageReader::new(Body::new(body), MESSAGE_BYTES_MAX, codec, method.input());
+    let requests = requests_to_grpc(requests, incomplete);
     let requests = Body::new(StreamBody::new(requests));
     let (grpc_head, body) = rpc::open(state.grpc.clone(), head, requests).await.into_parts();
     // If the call failed immediately, its status is in the headers.
@@ -90,11 +94,19 @@ fn streaming_response(body: axum::body::Body, codec: Codec) -> Response {
 }
 
 /// Translates the client's messages to gRPC. An error ends the stream with that status.
-fn requests_to_grpc(requests: MessageReader) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
-    stream::try_unfold(requests, async |mut requests| {
-        let StreamItem::Message(message) = requests.next().await? else { return Ok(None) };
-        let message = requests.codec.decode(&requests.descriptor, message)?;
-        Ok(Some((Frame::data(rpc::add_envelope(NO_FLAGS, &message)), requests)))
+fn requests_to_grpc(
+    requests: MessageReader,
+    incomplete: IncompleteMessage,
+) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
+    stream::try_unfold((requests, incomplete), async |(mut requests, mut incomplete)| {
+        let StreamItem::Message(message) = requests.next(Some(&mut incomplete)).await? else {
+            return Ok(None);
+        };
+        let message = requests.codec.check(message)?;
+        incomplete.make_room_to_decode(message.memory()).await;
+        let message = message.into_protobuf(&requests.descriptor)?;
+        incomplete.complete();
+        Ok(Some((Frame::data(rpc::add_envelope(NO_FLAGS, &message)), (requests, incomplete))))
     })
 }
 
@@ -112,7 +124,7 @@ fn responses_to_connect(responses: MessageReader) -> impl Stream<Item = Result<F
 
 /// Translates the service's next message to Connect, or breaks with the status that ends the stream.
 async fn next_response(responses: &mut MessageReader) -> ControlFlow<Status, Bytes> {
-    let message = match responses.next().await {
+    let message = match responses.next(None).await {
         Ok(StreamItem::Message(message)) => message,
         Ok(StreamItem::End(trailers)) => return ControlFlow::Break(final_status(&trailers)),
         Err(status) => return ControlFlow::Break(status),
@@ -157,10 +169,14 @@ impl MessageReader {
         MessageReader { body, received: BytesMut::new(), bytes_max, codec, descriptor }
     }
 
-    async fn next(&mut self) -> Result<StreamItem, Status> {
+    /// Reads the next message. `incomplete` counts it while it arrives from a client.
+    async fn next(&mut self, mut incomplete: Option<&mut IncompleteMessage>) -> Result<StreamItem, Status> {
         loop {
             if let Some(message) = self.take_message()? {
                 return Ok(StreamItem::Message(message));
+            }
+            if let Some(incomplete) = &mut incomplete {
+                incomplete.grow_to(self.received.len()).await;
             }
             match self.body.frame().await.transpose()?.map(Frame::into_data) {
                 Some(Ok(data)) => self.received.extend_from_slice(&data),
@@ -189,7 +205,12 @@ impl MessageReader {
             return Ok(None);
         }
         self.received.advance(PREFIX_BYTES);
-        Ok(Some(self.received.split_to(length).freeze()))
+        let message = self.received.split_to(length).freeze();
+        if self.received.is_empty() {
+            // Free the buffer, which an idle stream would otherwise keep.
+            self.received = BytesMut::new();
+        }
+        Ok(Some(message))
     }
 }
 

@@ -32,9 +32,13 @@ pub async fn call(
     codec: Codec,
 ) -> Result<Response, Status> {
     let timeout = timeout(&head.headers)?;
-    let body = body::read(&head.headers, body).await.map_err(ApiError::into_status)?;
-    let request = codec.decode(&method.input(), body)?;
-    let answer = rpc::call(state.grpc.clone(), head.uri.path(), head, timeout, &request).await?;
+    let (body, mut reservation) = body::read(&state.node, head, body).await.map_err(ApiError::into_status)?;
+    let message = codec.check(body)?;
+    if !reservation.try_resize(message.memory()) {
+        return Err(ApiError::no_memory_for_call().into_status());
+    }
+    let request = rpc::frame_with(message.into_protobuf(&method.input())?, reservation);
+    let answer = rpc::call(state.grpc.clone(), head.uri.path(), head, timeout, request).await?;
     let mut response = Response::new(Body::from(codec.encode(&method.output(), answer.message)?));
     add_metadata(response.headers_mut(), &answer.metadata);
     let content_type = HeaderValue::from_static(codec.content_type(&CONTENT_TYPES));

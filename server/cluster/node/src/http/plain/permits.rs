@@ -20,7 +20,7 @@ const INDEFINITE_RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// Grants a permit, or denies it with 429, because plain HTTP tools retry only after an error status.
 pub async fn acquire(request: PlainRequest) -> PlainResult {
-    let answer: AcquirePermitResponse = request.call("PermitService/AcquirePermit").await?;
+    let answer: AcquirePermitResponse = request.into_call("PermitService/AcquirePermit").await?;
     match answer.decision {
         Some(Decision::Granted(granted)) => Ok(respond(StatusCode::OK, &render::granted(&granted))),
         Some(Decision::Result(result)) => Ok(respond(StatusCode::OK, &render::shared_result(&result))),

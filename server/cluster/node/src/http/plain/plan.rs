@@ -2,18 +2,20 @@
 
 use http::StatusCode;
 use prost::Message;
-use serde_json::Value;
 use tollgate_presentation::json as render;
 use tollgate_proto::v1::{EstimateWorkRequest, EstimateWorkResponse};
 use tonic::Status;
 
-use super::{PlainResult, json as respond, request::PlainRequest};
+use super::{
+    PlainResult, json as respond,
+    request::{PlainRequest, encode_input},
+};
 
 const METHOD: &str = "PlanningService/EstimateWork";
 
 /// Serves `POST /v1/plan`.
 pub async fn estimate(request: PlainRequest) -> PlainResult {
-    let encoded = request.encode_input(METHOD, &Value::Object(request.fields.clone()))?;
+    let encoded = encode_input(METHOD, &request.fields)?;
     let plan: EstimateWorkResponse = request.call_with_protobuf(METHOD, &encoded).await?;
 
     // The JSON response repeats fields of the request.

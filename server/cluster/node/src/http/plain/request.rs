@@ -3,6 +3,7 @@
 use axum::extract::{FromRequest, Request};
 use http::{HeaderMap, header::CONTENT_TYPE, request::Parts};
 use prost::Message;
+use prost_reflect::MessageDescriptor;
 use serde_json::{Map, Value};
 use tollgate_definitions::{
     json::{self, Bytes},
@@ -14,6 +15,7 @@ use super::{Error, body};
 use crate::{
     descriptors::method,
     http::{SharedState, rpc},
+    memory_budget::Reservation,
     status::ApiError,
 };
 
@@ -24,6 +26,8 @@ pub struct PlainRequest {
     pub head: Parts,
     /// The fields from the JSON body and the query string.
     pub fields: Map<String, Value>,
+    /// Covers `fields`.
+    reservation: Reservation,
 }
 
 impl FromRequest<SharedState> for PlainRequest {
@@ -31,16 +35,20 @@ impl FromRequest<SharedState> for PlainRequest {
 
     async fn from_request(request: Request, state: &SharedState) -> Result<PlainRequest, Error> {
         let (head, body) = request.into_parts();
-        let body = body::read(&head.headers, body).await?;
+        let (body, mut reservation) = body::read(&state.node, &head, body).await?;
         if !body.is_empty() && !is_json(&head.headers) {
             return Err(Error::not_json());
         }
-        let Value::Object(mut fields) = body::json(&body)? else {
+        let json = body::Json::check(body)?;
+        if !reservation.try_resize(json.memory) {
+            return Err(ApiError::no_memory_for_call().into());
+        }
+        let Value::Object(mut fields) = json.decode()? else {
             return Err(ApiError::from(Invalid::field("(message)", "must be an object: { … }")).into());
         };
         let query = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
         fields.extend(query.map(|(name, value)| (name.into_owned(), Value::String(value.into_owned()))));
-        Ok(PlainRequest { state: state.clone(), head, fields })
+        Ok(PlainRequest { state: state.clone(), head, fields, reservation })
     }
 }
 
@@ -71,7 +79,16 @@ impl PlainRequest {
     /// Calls a gRPC method such as `PermitService/AcquirePermit`, with the fields of this HTTP request as its
     /// input.
     pub async fn call<A: Message + Default>(&self, method: &str) -> Result<A, Error> {
-        self.call_with_json(method, &Value::Object(self.fields.clone())).await
+        self.call_with_protobuf(method, &encode_input(method, &self.fields)?).await
+    }
+
+    /// Like [`PlainRequest::call`], but frees the fields and their reservation first, for a call that may
+    /// wait in the queue.
+    pub async fn into_call<A: Message + Default>(self, method: &str) -> Result<A, Error> {
+        let PlainRequest { state, head, fields, reservation } = self;
+        let framed = rpc::frame_with(encode_input(method, &fields)?.into(), reservation);
+        drop(fields);
+        send(&state, &head, method, framed).await
     }
 
     /// Calls a gRPC method with the JSON `request` as its input, instead of this HTTP request's own fields.
@@ -80,15 +97,9 @@ impl PlainRequest {
         method: &str,
         request: &Value,
     ) -> Result<A, Error> {
-        self.call_with_protobuf(method, &self.encode_input(method, request)?).await
-    }
-
-    /// Converts JSON into the method's request message, encoded as protobuf.
-    pub fn encode_input(&self, method_name: &str, request: &Value) -> Result<Vec<u8>, Error> {
-        let path = grpc_path(method_name);
-        let descriptor = method(&path).ok_or_else(|| Status::unimplemented(path))?;
-        let message = json::read(&descriptor.input(), request, Bytes::Text).map_err(ApiError::from)?;
-        Ok(message.encode_to_vec())
+        let message =
+            json::read(&input_of(method)?, request, Bytes::Text).map_err(ApiError::from)?.encode_to_vec();
+        self.call_with_protobuf(method, &message).await
     }
 
     /// Calls a method with an encoded request message.
@@ -97,11 +108,30 @@ impl PlainRequest {
         method: &str,
         message: &[u8],
     ) -> Result<A, Error> {
-        let timeout = None;
-        let answer =
-            rpc::call(self.state.grpc.clone(), &grpc_path(method), &self.head, timeout, message).await?;
-        A::decode(answer.message).map_err(|error| Status::internal(error.to_string()).into())
+        send(&self.state, &self.head, method, rpc::frame(message)).await
     }
+}
+
+/// Converts the fields of a request into the method's request message, encoded as protobuf.
+pub fn encode_input(method: &str, fields: &Map<String, Value>) -> Result<Vec<u8>, Error> {
+    let message = json::read_object(&input_of(method)?, fields, Bytes::Text).map_err(ApiError::from)?;
+    Ok(message.encode_to_vec())
+}
+
+async fn send<A: Message + Default>(
+    state: &SharedState,
+    head: &Parts,
+    method: &str,
+    framed: bytes::Bytes,
+) -> Result<A, Error> {
+    let timeout = None;
+    let answer = rpc::call(state.grpc.clone(), &grpc_path(method), head, timeout, framed).await?;
+    A::decode(answer.message).map_err(|error| Status::internal(error.to_string()).into())
+}
+
+fn input_of(method_name: &str) -> Result<MessageDescriptor, Error> {
+    let path = grpc_path(method_name);
+    Ok(method(&path).ok_or_else(|| Status::unimplemented(path))?.input())
 }
 
 fn grpc_path(method: &str) -> String {

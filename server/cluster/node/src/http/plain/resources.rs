@@ -1,5 +1,7 @@
 //! Routes for resource definitions and their usage.
 
+use std::mem;
+
 use http::{StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -101,8 +103,9 @@ pub async fn put(mut request: PlainRequest) -> PlainResult {
         Err(error) if error.is_not_found() => (StatusCode::CREATED, "ResourceService/CreateResource"),
         Err(error) => return Err(error),
     };
-    let input = json!({ "resource": Value::Object(request.fields.clone()) });
-    let stored: Resource = request.call_with_json(method, &input).await?;
+    let resource = Value::Object(mem::take(&mut request.fields));
+    request.fields.insert("resource".to_owned(), resource);
+    let stored: Resource = request.call(method).await?;
     Ok(respond(status, &definition::write(&stored)))
 }
 

@@ -3,6 +3,7 @@
 mod connect;
 mod dashboard;
 mod grpc;
+mod memory;
 mod openapi;
 mod openapi_bounds;
 mod plain;

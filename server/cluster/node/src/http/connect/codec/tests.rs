@@ -74,7 +74,7 @@ fn every_request_survives_the_way_through_its_canonical_json() {
                 let expected = serde_json::to_value(&message).unwrap();
 
                 let json = Codec::Json.encode(&descriptor, message.encode_to_vec().into()).unwrap();
-                let protobuf = Codec::Json.decode(&descriptor, json);
+                let protobuf = Codec::Json.check(json).and_then(|json| json.into_protobuf(&descriptor));
                 let protobuf = protobuf.unwrap_or_else(|error| panic!("seed {seed}: {error}: {expected}"));
                 let read = DynamicMessage::decode(descriptor, protobuf).unwrap();
                 assert_eq!(serde_json::to_value(&read).unwrap(), expected, "seed {seed}");
