@@ -8,6 +8,7 @@
 //! Each thread has a single-threaded runtime and keeps its connections, so their tasks never move between
 //! threads. Calls and replies cross to and from the replica's thread in batches (the replica's `wake.rs`).
 
+pub(crate) mod backlog;
 mod lag;
 
 use std::{

@@ -3,7 +3,7 @@
 //! This drives hyper directly. tonic's server would add a timer and two boxed copies of the services to every
 //! request.
 
-use std::{future::poll_fn, pin::pin, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use futures_util::TryFutureExt;
 use http::{HeaderValue, Response, header};
@@ -71,7 +71,7 @@ pub async fn serve(
     let builder = connection_builder(audience);
     let builder = if is_http1 { builder.http1_only() } else { builder };
     let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), service));
-    let mut until_ended = pin!(async {
+    let until_ended = pin!(async {
         tokio::select! {
             biased;
             ended = &mut serving => ended,
@@ -82,11 +82,7 @@ pub async fn serve(
             }
         }
     });
-    let in_turns = poll_fn(|context| {
-        turn.begin();
-        until_ended.as_mut().poll(context)
-    });
-    if let Err(error) = in_turns.await {
+    if let Err(error) = turn.drive(until_ended).await {
         debug!(%error, "a connection has failed");
     }
 }

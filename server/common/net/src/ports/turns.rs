@@ -6,6 +6,7 @@
 //! calls that it has read start before its next turn, and the rest of a burst waits in the socket.
 
 use std::{
+    future::poll_fn,
     io::{self, IoSlice},
     pin::Pin,
     sync::{
@@ -17,6 +18,8 @@ use std::{
 
 use futures_util::{FutureExt, future::lazy};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+
+use crate::threads::backlog::Backlog;
 
 /// What a connection reads in an ordinary turn: at most some hundred calls.
 const TURN_BYTES: usize = 16 << 10;
@@ -52,8 +55,25 @@ impl Turn {
         })
     }
 
-    /// Begins the next turn. Call it before each poll of the connection.
-    pub fn begin(&self) {
+    /// Polls the future that serves the connection, with a new turn each time.
+    pub async fn drive<F: Future>(&self, mut serving: Pin<&mut F>) -> F::Output {
+        let mut backlog = Backlog::default();
+        poll_fn(|context| {
+            self.begin();
+            let ended = serving.as_mut().poll(context);
+            if self.bytes_left.load(Relaxed) == 0 {
+                backlog.extend(self.bytes.load(Relaxed));
+                // Continue after the thread's other tasks.
+                context.waker().wake_by_ref();
+            } else {
+                backlog.end();
+            }
+            ended
+        })
+        .await
+    }
+
+    fn begin(&self) {
         let bytes = if !self.is_limited {
             usize::MAX
         } else if self.bytes_left.load(Relaxed) == 0 && !self.has_new_call.load(Relaxed) {
@@ -118,7 +138,7 @@ impl<C: AsyncRead + Unpin> AsyncRead for ReadInTurns<C> {
         let ReadInTurns { connection, turn } = self.get_mut();
         let bytes_left = turn.bytes_left.load(Relaxed);
         if bytes_left == 0 {
-            context.waker().wake_by_ref();
+            // `Turn::drive` wakes the task.
             return Poll::Pending;
         }
         let mut limited = connection.take(bytes_left as u64);
@@ -155,5 +175,32 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for ReadInTurns<C> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.connection).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flooded_connection_lets_its_calls_start_before_it_has_read_everything() {
+        let flood = vec![0; 10 * TURN_BYTES];
+        let turn = Turn::new(true);
+        let mut connection = ReadInTurns::new(&flood[..], turn.clone());
+        let bytes_read = Arc::new(AtomicUsize::new(0));
+        let call = tokio::spawn({
+            let bytes_read = bytes_read.clone();
+            async move { bytes_read.load(Relaxed) }
+        });
+        let read_all = pin!(async {
+            while let Ok(read @ 1..) = connection.read(&mut [0; 1_024]).await {
+                bytes_read.fetch_add(read, Relaxed);
+            }
+        });
+        turn.drive(read_all).await;
+        assert_eq!(bytes_read.load(Relaxed), flood.len());
+        assert!(call.await.unwrap() < flood.len());
     }
 }

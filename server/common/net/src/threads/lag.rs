@@ -15,7 +15,7 @@ use tokio::{
 };
 use tracing::info;
 
-use super::Threads;
+use super::{Threads, backlog};
 
 /// A thread lags if a probe takes longer than this.
 const LAG_MAX: Duration = Duration::from_secs(1);
@@ -49,9 +49,10 @@ impl Threads {
     }
 }
 
-/// Waits behind the thread's other tasks, as a request does. A task that does not yield would overtake them,
-/// because tokio has a separate queue for the tasks from other threads.
+/// Waits behind the thread's unread requests and its other tasks, as a request does. A task that does not
+/// yield would overtake them, because tokio has a separate queue for the tasks from other threads.
 async fn probe() {
+    backlog::until_read().await;
     for _ in 0..TURNS_PER_REQUEST {
         yield_now().await;
     }
@@ -93,6 +94,21 @@ mod tests {
         let mut lags = pool.threads().watch_lag();
         wait_until(&mut lags, true).await;
         drop(unblock);
+        wait_until(&mut lags, false).await;
+    }
+
+    #[tokio::test]
+    async fn requests_that_stay_unread_in_a_socket_are_a_lag() {
+        let pool = ThreadPool::start(1).unwrap();
+        let behind = pool.threads().first().spawn(async {
+            let mut backlog = backlog::Backlog::default();
+            backlog.extend(1);
+            backlog
+        });
+        let mut backlog = behind.await.unwrap();
+        let mut lags = pool.threads().watch_lag();
+        wait_until(&mut lags, true).await;
+        backlog.end();
         wait_until(&mut lags, false).await;
     }
 
