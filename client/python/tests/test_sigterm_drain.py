@@ -63,6 +63,22 @@ say("stored\\nstored")
 
 NEW_CLIENT = PLAIN_PERMITS_AT_THE_END + 'tollgate.Client(NODE).call("a", lambda _: say("called"))'
 
+# As a server does, this program starts a thread for each request that it takes. The vendor never answers.
+SERVER = """
+def get(_):
+    say("ready")
+    httpx.get(URL, timeout=None)
+def serve():
+    threading.Thread(target=client.call, args=["a", get]).start()
+serve(), serve()
+while not client._cluster.background.is_killed:
+    time.sleep(0.01)
+time.sleep(0.5)
+while True:
+    serve()
+    time.sleep(0.1)
+"""
+
 LOCK = """
 lock = client.permit("a")
 say("ready")
@@ -119,6 +135,13 @@ def test_a_later_signal_ends_the_program_at_once() -> None:
 
         node.wait_for(is_dead)
         assert (process.returncode, node.released) == (-signal.SIGTERM, [])
+
+
+def test_a_program_that_keeps_taking_work_ends_its_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PROGRAMS, "server", START + SERVER)
+    with draining("server") as (process, node, _):
+        assert process.wait(50) == -signal.SIGTERM
+        assert [release["unanswered"] for release in node.released] == [True] * 2
 
 
 def test_a_lock_does_not_delay_the_end() -> None:

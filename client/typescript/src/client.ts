@@ -117,7 +117,8 @@ export class Client {
     const caller = new Caller(channel, known);
     checkFlag("reportOnSigterm", options.reportOnSigterm);
     const reports = options.reportOnSigterm ?? variable("TOLLGATE_REPORT_ON_SIGTERM") !== "0";
-    const termination = new Termination(reports ? () => (this.#terminating ??= this.#terminate()) : undefined);
+    const terminate = (overrun: Promise<void>) => (this.#terminating ??= this.#terminate(overrun));
+    const termination = new Termination(reports ? terminate : undefined);
     const [holdings, lifetime] = [new Holdings(() => termination.holds()), new Lifetime()];
     watchRequestErrors();
     const abandoned = new AbandonedRequests(caller, holdings);
@@ -286,11 +287,11 @@ export class Client {
   }
 
   /** Runs when SIGTERM is about to end the program. It aborts no call, because the program would see that error. */
-  async #terminate(): Promise<void> {
+  async #terminate(overrun: Promise<void>): Promise<void> {
     const { drain, lifetime } = this.#context;
     lifetime.halt();
     // Permits that have not reached their callers are refunded in this turn.
-    await Promise.all([drain.wait(), ownTurn()]);
+    await Promise.all([Promise.race([drain.wait(), overrun]), ownTurn()]);
     await within(REPORT_WITHIN, this.#reportOpenCalls());
   }
 

@@ -9,6 +9,9 @@ import { ownTurn } from "./event-loop.js";
 /** Signals within this many milliseconds count as one, because `timeout` signals both a process and its group. */
 const SAME_SIGNAL_WITHIN = 500;
 
+/** The highest number of callers counts for this many milliseconds. */
+const PEAK_LASTS = 60_000;
+
 /** The shortest interval between two removals of the listener, because each removal can lose a signal. */
 const REMOVE_EVERY = 1_000;
 
@@ -33,8 +36,11 @@ interface Process {
 /** All copies of this package in a process share one watch, so keep the signature of `count` compatible. */
 const WATCH: unique symbol = Symbol.for("tollgate-client.sigterm");
 
-/** Cancels a client's requests, drains its calls, and releases its permits, all within a bounded time. */
-type Report = () => Promise<void>;
+/**
+ * Cancels a client's requests, drains its calls, and releases its permits, all within a bounded time. `overrun` ends the
+ * drain early.
+ */
+type Report = (overrun: Promise<void>) => Promise<void>;
 
 /** Tells the process's watch for SIGTERM what one client is doing. */
 export class Termination {
@@ -67,12 +73,40 @@ export class Termination {
 const endsOnSigterm = ({ pid, versions }: Process): boolean =>
   pid > 1 && Boolean(versions?.node) && !versions?.bun && !versions?.deno;
 
+/**
+ * Notices that a program keeps taking work after SIGTERM, as a server does. That work gets no permit, and dies with the
+ * program. Each of a program's workers asks for a permit once more at most, and then waits. So if more requests arrive
+ * than the program has recently had callers at once, they are new work, and a longer drain would lose more than it saves.
+ */
+class Intake {
+  readonly #overrun = Promise.withResolvers<void>();
+  /** Resolves when the drain should end. */
+  readonly overrun = this.#overrun.promise;
+  #callers = 0;
+  #peak = 0;
+  #peakAt = 0;
+  #stopped = 0;
+
+  /** Counts a caller that begins (1) or ceases (-1) to wait for a permit or to hold slots. */
+  count(step: number): void {
+    this.#callers += step;
+    if (this.#callers < this.#peak && performance.now() <= this.#peakAt + PEAK_LASTS) return;
+    [this.#peak, this.#peakAt] = [this.#callers, performance.now()];
+  }
+
+  /** Counts a request that has arrived after SIGTERM. */
+  countStopped(): void {
+    if (++this.#stopped > this.#peak) this.#overrun.resolve();
+  }
+}
+
 class SigtermWatch {
   readonly #process: Process;
   /** The number of requests and permits of each client that has any. */
   readonly #clients = new Map<Report, number>();
   /** The number of permits with slots. */
   #holding = 0;
+  readonly #intake = new Intake();
   #isRemoving = false;
   #removedAt = Number.NEGATIVE_INFINITY;
   #isEnding = false;
@@ -93,10 +127,14 @@ class SigtermWatch {
       if (count > 0) this.#clients.set(report, count);
       else this.#clients.delete(report);
       this.#holding += holding * step;
+      if (!this.#isEnding) this.#intake.count(step);
       if (holding && this.#holding <= 1) this.#update();
     };
     add(1);
-    if (this.#isEnding) void report();
+    if (this.#isEnding) {
+      void report(this.#intake.overrun);
+      if (!holding) this.#intake.countStopped();
+    }
     return () => add(-1);
   }
 
@@ -138,8 +176,9 @@ class SigtermWatch {
     this.#signalledAt = performance.now();
     // The program keeps running during the drain, and must not end with another status.
     this.#process.prependListener("exit", this.#die);
+    const { overrun } = this.#intake;
     if (this.#holding === 0) this.#die();
-    else void Promise.allSettled([...this.#clients.keys()].map((report) => report())).then(this.#die);
+    else void Promise.allSettled([...this.#clients.keys()].map((report) => report(overrun))).then(this.#die);
   };
 
   readonly #die = (): void => {

@@ -114,6 +114,15 @@ test("SIGTERM lets a call end and its result be stored, and starts no other", OP
   assert.deepEqual(result, { end: "SIGTERM", output: "result", unanswered: 0, held: 0 });
 });
 
+test("a program that keeps taking work ends its drain", OPTIONS, async (t) => {
+  const program = `
+    await hang(client);
+    process.emit("SIGTERM");
+    setInterval(() => client.call("a", () => console.log("a call has started")), 10);`;
+  const { end, output, unanswered } = await run(t, PATIENT + program, ENDLESS);
+  assert.deepEqual([end, output, unanswered], ["SIGTERM", "", 1]);
+});
+
 test("a later SIGTERM ends the drain", OPTIONS, async (t) => {
   assert.equal((await run(t, "await hang(client); setInterval(terminate, 200);", ENDLESS)).end, "SIGTERM");
 });

@@ -40,8 +40,8 @@ export async function acquireOrShare(
   await beginning();
   const endsAt = now() + (options.maxWait ?? 0);
   for (;;) {
-    await context.lifetime.ready();
     const leave = context.termination.asks();
+    await context.lifetime.ready();
     const left = Math.max(0, endsAt - now());
     // A node sees only WAIT_MAX of a longer wait, and would deny a job at once whose permit comes later.
     if (options.jobId && left <= WAIT_MAX) request.jobId = options.jobId;

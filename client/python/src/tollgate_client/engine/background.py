@@ -7,6 +7,7 @@ from typing import Any, NoReturn, Protocol
 
 from tollgate_client import clock
 from tollgate_client.engine.drain import Calls
+from tollgate_client.engine.intake import intake
 from tollgate_client.errors import Stopped
 
 # How long a request without `max_wait` waits for this program's earlier releases to reach the cluster.
@@ -53,8 +54,11 @@ class Background:
         assert task is not None
         if self.is_closing:
             waiting.close()
+            if self.is_killed:
+                intake.count_stopped()
             await self._stop_caller()
         self.waiting.add(task)
+        intake.enter()
         try:
             return await waiting
         except asyncio.CancelledError:
@@ -63,6 +67,7 @@ class Background:
             await self._stop_caller()
         finally:
             self.waiting.discard(task)
+            intake.leave()
 
     async def _stop_caller(self) -> NoReturn:
         with self.calls.blocking():

@@ -11,6 +11,7 @@ from typing import Protocol
 
 from tollgate_client import clock
 from tollgate_client.engine import thread
+from tollgate_client.engine.intake import intake
 
 # The time that the program gets after its last call, to store the result.
 STORE_WITHIN = 1.0
@@ -61,12 +62,14 @@ class Calls:
     def add(self, call: Call) -> None:
         """Records a permit with slots."""
         self._running.add(call)
+        intake.enter()
 
     def end(self, call: Call, *, has_result: bool = False) -> None:
         """Records that a call has ended, or has lost its slots. A cancelled call has no result that the program could store."""
         if call not in self._running:
             return
         self._running.remove(call)
+        intake.leave()
         if call.runner is not None:
             call.runner.is_done = True
             if has_result:

@@ -14,6 +14,7 @@ from typing import Any
 
 from tollgate_client.engine import sigterm, thread
 from tollgate_client.engine.cluster import Cluster
+from tollgate_client.engine.intake import intake
 
 log = logging.getLogger("tollgate_client")
 
@@ -94,7 +95,8 @@ async def _drain_and_die() -> None:
     clusters = [cluster for cluster in _clusters if cluster.pid == os.getpid() and cluster.config.report_on_sigterm]
     for cluster in clusters:
         cluster.background.is_ending = cluster.background.is_killed = True
-    await _all(cluster.background.drain(cluster.config.drain) for cluster in clusters)
+    drained = asyncio.create_task(_all(cluster.background.drain(cluster.config.drain) for cluster in clusters))
+    await asyncio.wait([drained, asyncio.create_task(intake.overrun.wait())], return_when=asyncio.FIRST_COMPLETED)
     on_sigterm.end_drain()
     await _all(_give_back_and_close(cluster) for cluster in clusters)
     sigterm.die()
