@@ -13,7 +13,7 @@ use tollgate_stress::{
     http,
     http2::{
         INITIAL_WINDOW_SIZE, closes_within, connect_with_preface, flag, frame, grpc_message,
-        grpc_request_headers, kind,
+        grpc_request_headers, kind, read_frame,
     },
 };
 
@@ -54,9 +54,15 @@ fn calls(path: &str, message: Option<&[u8]>, count: u32) -> Vec<u8> {
     frames
 }
 
+/// Connects, and waits until the node serves the connection.
+async fn connect(node: &Processes) -> TcpStream {
+    let mut connection = connect_with_preface(&node.addresses(NODE).client, &[]).await.unwrap();
+    read_frame(&mut connection).await.unwrap();
+    connection
+}
+
 /// Sends `frames`, and reads until `count` calls have ended.
-async fn send_until_ended(address: &str, frames: &[u8], count: u32) -> TcpStream {
-    let mut connection = connect_with_preface(address, &[]).await.unwrap();
+async fn send_until_ended(mut connection: TcpStream, frames: &[u8], count: u32) -> TcpStream {
     let (reader, mut writer) = connection.split();
     let send = async {
         let widen_window = frame(kind::WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
@@ -94,8 +100,9 @@ async fn a_burst_of_calls_on_many_connections_adds_at_most_500_megabytes() {
     let node = start_node().await;
     let before = peak_mb(&node);
     let frames = calls(ACQUIRE, Some(REQUEST), 1_000);
-    let address = &node.addresses(NODE).client;
-    join_all((0..100).map(|_| send_until_ended(address, &frames, 1_000))).await;
+    // Connect first, because a node starts new connections a few at a time, which would spread the burst.
+    let connections = join_all((0..100).map(|_| connect(&node))).await;
+    join_all(connections.into_iter().map(|connection| send_until_ended(connection, &frames, 1_000))).await;
     let growth = peak_mb(&node) - before;
     assert!(growth <= 500, "{growth} MB");
     assert_grants_a_permit(&node).await;
@@ -104,9 +111,8 @@ async fn a_burst_of_calls_on_many_connections_adds_at_most_500_megabytes() {
 #[tokio::test]
 async fn requests_whose_bodies_never_arrive_are_refused_when_they_fill_the_room() {
     let node = start_node().await;
-    let address = &node.addresses(NODE).client;
     // Calls are refused until the room is at most half full, which is 10,000 of them.
-    let _stalled = send_until_ended(address, &calls(ACQUIRE, None, 16_000), 6_000).await;
+    let _stalled = send_until_ended(connect(&node).await, &calls(ACQUIRE, None, 16_000), 6_000).await;
     assert!(permits_metric(&node, "call_memory_refusals_total").await >= 6_000);
     assert_grants_a_permit(&node).await;
 }
