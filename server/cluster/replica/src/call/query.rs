@@ -70,7 +70,8 @@ pub enum Query {
         #[n(2)]
         within: Vec<ResourcePattern>,
     },
-    /// The leader's [`Activity`](super::Activity): waiting requests and running proxies, for all resources.
+    /// The leader's [`Activity`](tollgate_monitor::Activity): waiting requests and running proxies, for all
+    /// resources.
     #[n(12)]
     Activity,
     /// A page of the audit log.
