@@ -139,8 +139,9 @@ impl Server {
             start_transport(&config, &this_member, &data_dir, &replica, &versions, dialer);
         let recorder = Box::new(tollgate_metrics::Recorder::new(metrics.replica.clone()));
         let node_config = node_config(&config, &presets, data_dir.founders()?);
-        let running =
-            driver::start(node_config, data_dir, inbox, transport.clone(), recorder, threads.watch_lag())?;
+        let memory = MemoryBudget::new(&metrics);
+        let lag = memory.add_refusals_to(threads.watch_lag());
+        let running = driver::start(node_config, data_dir, inbox, transport.clone(), recorder, lag)?;
 
         // In the background, compare the configuration with the recorded members, and keep looking for a
         // second cluster.
@@ -164,7 +165,7 @@ impl Server {
             router,
             access: Arc::new(access),
             status: replica.status(),
-            memory: MemoryBudget::new(&metrics),
+            memory,
             metrics,
             versions,
             connectivity: transport.connectivity(),

@@ -112,6 +112,8 @@ impl CheckedBody {
     async fn next_frame(mut self) -> Result<Option<(Frame<Bytes>, CheckedBody)>, Status> {
         let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
         if let Some(data) = frame.data_ref() {
+            // Even a message in one frame waits for room, because its response may stay unread.
+            self.incomplete.wait_for_room(2 * (self.unchecked.len() + data.len())).await;
             self.receive(data)?;
             // tonic has a copy too.
             self.incomplete.grow_to(2 * self.unchecked.len()).await;

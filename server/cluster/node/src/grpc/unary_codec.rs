@@ -17,7 +17,7 @@ use tollgate_proto::v1::{AcquirePermitRequest, AcquirePermitResponse};
 use tonic::{Status, body::Body};
 
 use super::{MESSAGE_BYTES_MAX, direct::ACQUIRE_PERMIT_PATH, list_bound};
-use crate::memory_budget::{BUFFER_FACTOR, PROTOBUF_FACTOR, Reservation, Unsent};
+use crate::memory_budget::{BUFFER_FACTOR, PROTOBUF_FACTOR, Reservation};
 
 /// The prefix of each gRPC message: one byte says whether it is compressed, and four hold its length.
 pub const PREFIX_BYTES: usize = 5;
@@ -95,12 +95,7 @@ async fn next_frame(body: &mut Body) -> Result<Option<Bytes>, Status> {
 }
 
 /// The body of a response: one message, then trailers with the status OK.
-pub(super) struct ResponseBody {
-    progress: Progress,
-    _unsent: Unsent,
-}
-
-enum Progress {
+pub(super) enum ResponseBody {
     BeforeMessage(Bytes),
     BeforeTrailers,
     Ended,
@@ -121,10 +116,7 @@ impl ResponseBody {
         // vendor call result.
         bytes.put_u32(length as u32);
         message.encode_raw(&mut bytes);
-        ResponseBody {
-            progress: Progress::BeforeMessage(bytes.into()),
-            _unsent: reservation.into_unsent(length, client),
-        }
+        ResponseBody::BeforeMessage(reservation.count_unsent(bytes.into(), client))
     }
 }
 
@@ -136,22 +128,22 @@ impl http_body::Body for ResponseBody {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = match mem::replace(&mut self.progress, Progress::Ended) {
-            Progress::BeforeMessage(message) => {
-                self.progress = Progress::BeforeTrailers;
+        let frame = match mem::replace(&mut *self, ResponseBody::Ended) {
+            ResponseBody::BeforeMessage(message) => {
+                *self = ResponseBody::BeforeTrailers;
                 Frame::data(message)
             }
-            Progress::BeforeTrailers => {
+            ResponseBody::BeforeTrailers => {
                 let mut trailers = HeaderMap::with_capacity(1);
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 Frame::trailers(trailers)
             }
-            Progress::Ended => return Poll::Ready(None),
+            ResponseBody::Ended => return Poll::Ready(None),
         };
         Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.progress, Progress::Ended)
+        matches!(self, ResponseBody::Ended)
     }
 }

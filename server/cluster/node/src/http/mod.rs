@@ -32,7 +32,7 @@ use axum::{
     response::{self, IntoResponse},
 };
 use futures_util::TryFutureExt;
-use http::{Extensions, Request, Response};
+use http::{Extensions, Request, Response, header::CONTENT_ENCODING};
 use tollgate_limiter::TokenId;
 use tollgate_net::{accept::RemotePeer, grpc::is_grpc};
 use tonic::{Status, body::Body};
@@ -89,6 +89,11 @@ impl Caller {
     }
 }
 
+/// An extension of a request whose body is being decompressed. The decompression layer removes the header
+/// that says so.
+#[derive(Clone, Copy)]
+struct Compressed;
+
 /// Creates the client port's service.
 pub fn services(node: Node) -> Services {
     let grpc = grpc::services(node.clone());
@@ -139,6 +144,9 @@ impl Services {
     ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
         let caller = Caller::of(&self.node, &request);
         request.extensions_mut().insert(caller);
+        if request.headers().contains_key(CONTENT_ENCODING) {
+            request.extensions_mut().insert(Compressed);
+        }
         let reservation = self.node.memory.reservation(Purpose::of_path(request.uri().path()), caller.0);
         let client = RemotePeer::of(request.extensions()).cloned();
         let response = self.web.clone().oneshot(request);

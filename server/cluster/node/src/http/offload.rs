@@ -3,7 +3,7 @@
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::StatusCode;
+use http::{StatusCode, header::CONTENT_ENCODING};
 use http_body_util::{BodyExt, Full};
 use serde_json::Value;
 use tokio::{runtime::Handle, task::spawn_blocking};
@@ -24,15 +24,19 @@ pub async fn json(build_value: impl FnOnce() -> Value + Send + 'static) -> Respo
     response
 }
 
-/// Reads the whole body of a response from `json` on a blocking thread. The compression layer has wrapped
-/// that body, and compresses it while it is read, so this keeps compression off the connection thread.
-/// Returns other responses unchanged.
+/// Reads the whole body of a compressed response, which the compression layer produces while it is read. So a
+/// client that reads slowly holds only those bytes, which the memory budget counts, and no encoder. A
+/// response from `json` is read on a blocking thread.
 pub async fn compress(response: http::Response<Body>) -> http::Response<Body> {
-    if response.extensions().get::<LargeInMemory>().is_none() {
+    if !response.headers().contains_key(CONTENT_ENCODING) {
         return response;
     }
     let (head, body) = response.into_parts();
-    match spawn_blocking(move || Handle::current().block_on(body.collect())).await {
+    let collected = match head.extensions.get::<LargeInMemory>() {
+        Some(_) => spawn_blocking(move || Handle::current().block_on(body.collect())).await,
+        None => Ok(body.collect().await),
+    };
+    match collected {
         Ok(Ok(body)) => http::Response::from_parts(head, Body::new(Full::<Bytes>::new(body.to_bytes()))),
         _ => StatusCode::INTERNAL_SERVER_ERROR.into_response().map(Body::new),
     }

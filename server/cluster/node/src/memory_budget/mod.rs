@@ -16,7 +16,7 @@ mod slow_clients;
 mod tests;
 
 use std::{
-    iter,
+    iter, mem,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -25,11 +25,14 @@ use std::{
 };
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
-use tokio::time::sleep;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tollgate_limiter::TokenId;
 use tollgate_replica::handle::OVERLOADED_RETRY_AFTER;
 
-pub use self::slow_clients::{IncompleteMessage, Unsent};
+pub use self::slow_clients::IncompleteMessage;
 use crate::metrics::{Metrics, RoomLabels};
 
 /// What one call needs with a short message, including its HTTP/2 stream and its task. A permit request in a
@@ -60,6 +63,9 @@ const TOKEN_SHARE_FACTOR: usize = 3;
 /// The reservations of tokens are counted in a table of this size, which needs no lock. Ids are consecutive,
 /// so two tokens share a counter only if this many were created between them.
 const TOKEN_COUNTERS: usize = 16_384;
+
+/// How often the node looks whether it has refused other calls than permit requests.
+const REFUSALS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What memory is reserved for. That decides the room, and how full it may get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +139,23 @@ impl MemoryBudget {
     /// Creates an empty reservation. With a `token`, it also counts against that token's share.
     pub fn reservation(self: &Arc<Self>, purpose: Purpose, token: Option<TokenId>) -> Reservation {
         Reservation { budget: self.clone(), purpose, token, bytes: 0 }
+    }
+
+    /// Returns a value that follows `lag`, and is also true while the room for heartbeats refuses calls. In
+    /// both cases, a live worker can seem silent.
+    pub fn add_refusals_to(&self, mut lag: watch::Receiver<bool>) -> watch::Receiver<bool> {
+        let (sender, receiver) = watch::channel(false);
+        let refusals = self.others.refusals.clone();
+        let mut seen = refusals.get();
+        tokio::spawn(async move {
+            while !matches!(timeout(REFUSALS_CHECK_INTERVAL, lag.changed()).await, Ok(Err(_))) {
+                let has_refused = mem::replace(&mut seen, refusals.get()) < seen;
+                if sender.send(has_refused || *lag.borrow_and_update()).is_err() {
+                    break;
+                }
+            }
+        });
+        receiver
     }
 
     fn room(&self, purpose: Purpose) -> &Room {

@@ -75,10 +75,11 @@ impl Reservation {
         Body::new(CountedBody { body, template: self, client })
     }
 
-    /// Makes the reservation that of an unsent response of `length` bytes.
-    pub fn into_unsent(mut self, length: usize, client: Option<&RemotePeer>) -> Unsent {
-        self.resize(RESPONSE_BYTES + length);
-        Unsent { _watchdog: self.watchdog(client), _reservation: self }
+    /// Makes the reservation that of the response `bytes`, until the connection has sent and dropped them.
+    pub fn count_unsent(mut self, bytes: Bytes, client: Option<&RemotePeer>) -> Bytes {
+        self.resize(RESPONSE_BYTES + bytes.len());
+        let watchdog = self.watchdog(client);
+        Bytes::from_owner(BytesWith { bytes, _guard: (self, watchdog) })
     }
 
     /// Keeps the reservation until the last slice of `bytes` is dropped.
@@ -103,12 +104,6 @@ impl Reservation {
     }
 }
 
-/// Counts a response until it is dropped.
-pub struct Unsent {
-    _reservation: Reservation,
-    _watchdog: Option<Watchdog>,
-}
-
 /// Counts the part of a stream's next message that has arrived.
 pub struct IncompleteMessage {
     reservation: Reservation,
@@ -124,8 +119,13 @@ impl IncompleteMessage {
 
     /// Waits until there is room for the `length` bytes that have arrived. Until then the stream is not read,
     /// and flow control holds back its client.
-    pub async fn grow_to(&mut self, length: usize) {
+    pub async fn wait_for_room(&mut self, length: usize) {
         self.reservation.resize_when_free(BUFFER_FACTOR * length).await;
+    }
+
+    /// Like [`IncompleteMessage::wait_for_room`], if the client still owes the rest of the message.
+    pub async fn grow_to(&mut self, length: usize) {
+        self.wait_for_room(length).await;
         if length > 0 && self.watchdog.is_none() {
             self.watchdog = self.reservation.watchdog(self.client.as_ref());
         }
@@ -163,10 +163,7 @@ impl http_body::Body for CountedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = Pin::new(&mut self.body).poll_frame(context);
-        let counted = |bytes: Bytes| {
-            let unsent = self.template.another().into_unsent(bytes.len(), self.client.as_ref());
-            Bytes::from_owner(BytesWith { bytes, _guard: unsent })
-        };
+        let counted = |bytes| self.template.another().count_unsent(bytes, self.client.as_ref());
         frame.map_ok(|frame| frame.map_data(counted))
     }
 

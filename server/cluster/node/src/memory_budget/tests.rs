@@ -65,3 +65,30 @@ async fn a_slow_request_is_refused_only_while_its_room_is_short() {
     let _own_room = budget.fill(Purpose::Other);
     assert_eq!(read_for_an_hour().await, Ok(None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn refusing_a_call_that_may_be_a_heartbeat_counts_as_lag_for_a_moment() {
+    let budget = budget();
+    let (threads_lag, lag) = watch::channel(false);
+    let mut lag = budget.add_refusals_to(lag);
+    let mut becomes = async |expected| {
+        timeout(Duration::from_secs(60), lag.wait_for(|lags| *lags == expected)).await.is_ok()
+    };
+    drop(flood(&budget, Purpose::Permits, None));
+    assert!(!becomes(true).await);
+    drop(flood(&budget, Purpose::Other, None));
+    assert!(becomes(true).await && becomes(false).await);
+    threads_lag.send_replace(true);
+    assert!(becomes(true).await && !becomes(false).await);
+}
+
+#[test]
+fn a_response_counts_until_its_last_bytes_are_dropped() {
+    let budget = budget();
+    let mut response = budget.reservation(Purpose::Permits, None).count_unsent(vec![0; 20_000].into(), None);
+    let unsent_rest = response.split_off(1);
+    drop(response);
+    assert!(budget.reserved() > 20_000);
+    drop(unsent_rest);
+    assert_eq!(budget.reserved(), 0);
+}

@@ -85,6 +85,21 @@ async fn a_stream_stays_open_at_a_full_node_and_passes_releases() {
 }
 
 #[tokio::test]
+async fn a_short_message_of_a_stream_waits_while_streams_have_no_room() {
+    let node = TestNode::leader(reply_by_cost).await;
+    let (sender, mut answers) = open_stream(&node).await;
+    let full = node.state.memory.fill(Purpose::Stream);
+    sender.send(message(vec![acquire_call(1, request_with_cost(1))])).await.unwrap();
+    let unknown_permit = node.permits().release_permit(release_request()).await.unwrap_err();
+    assert_eq!(unknown_permit.code(), Code::NotFound, "single calls have room");
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert_eq!(node.replica_calls.lock().len(), 1);
+
+    drop(full);
+    assert_eq!(read_answers(&mut answers, 1).await[&1], "p0-1");
+}
+
+#[tokio::test]
 async fn open_requests_count_once_each_unless_they_wait() {
     let node = TestNode::leader(never_reply).await;
     let requests = vec![request_with_cost(1), waiting_request()];

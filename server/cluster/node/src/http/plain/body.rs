@@ -14,7 +14,7 @@ use tollgate_definitions::{message::Invalid, text};
 
 use crate::{
     grpc::MESSAGE_BYTES_MAX,
-    http::{Caller, json_bound},
+    http::{Caller, Compressed, json_bound},
     memory_budget::{BUFFER_FACTOR, CALL_BYTES, Purpose, Reservation},
     node::Node,
     status::ApiError,
@@ -22,6 +22,9 @@ use crate::{
 
 /// How long the rest of a refused body may take to arrive over HTTP/1.
 const DISCARD_MAX: Duration = Duration::from_secs(1);
+
+/// What a gzip decoder needs: its window, its tables and a buffer.
+const DECODER_BYTES: usize = 48 << 10;
 
 /// Reads a request body of at most [`MESSAGE_BYTES_MAX`] bytes, and returns it with its reservation.
 pub async fn read(node: &Node, head: &Parts, body: Body) -> Result<(Bytes, Reservation), ApiError> {
@@ -34,7 +37,9 @@ pub async fn read(node: &Node, head: &Parts, body: Body) -> Result<(Bytes, Reser
     let purpose = Purpose::of_path(head.uri.path());
     let reservation = node.memory.reservation(purpose, Caller::token(&head.extensions));
     let mut body = Limited::new(body, MESSAGE_BYTES_MAX);
-    if let Some(read) = node.memory.unless_stalled(purpose, collect(&mut body, reservation)).await
+    let decoder_bytes = if head.extensions.get::<Compressed>().is_some() { DECODER_BYTES } else { 0 };
+    let collecting = collect(&mut body, reservation, decoder_bytes);
+    if let Some(read) = node.memory.unless_stalled(purpose, collecting).await
         && let Some(read) = read?
     {
         return Ok(read);
@@ -51,9 +56,10 @@ pub async fn read(node: &Node, head: &Parts, body: Body) -> Result<(Bytes, Reser
 async fn collect(
     body: &mut Limited<Body>,
     mut reservation: Reservation,
+    decoder_bytes: usize,
 ) -> Result<Option<(Bytes, Reservation)>, Invalid> {
     let mut received = Vec::new();
-    while reservation.try_buffer(CALL_BYTES.max(BUFFER_FACTOR * received.len())) {
+    while reservation.try_buffer(decoder_bytes + CALL_BYTES.max(BUFFER_FACTOR * received.len())) {
         let problem = match body.frame().await {
             None => {
                 return Ok(reservation

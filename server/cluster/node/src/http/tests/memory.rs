@@ -2,6 +2,12 @@
 
 use std::{iter, time::Duration};
 
+use bytes::Bytes;
+use futures_util::stream::pending;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use tonic::Status;
+
 use super::*;
 use crate::memory_budget::Purpose;
 
@@ -100,4 +106,23 @@ async fn a_full_batch_with_all_alternatives_is_within_the_bounds() {
         server.post_json(BATCH, &format!(r#"{{"requests":{}}}"#, list(&request, 1_000))).await;
     assert_eq!(status, StatusCode::OK, "{body}");
     assert_eq!(server.node.replica_calls.lock().len(), 1_000, "{}", body["results"][0]);
+}
+
+#[tokio::test]
+async fn a_compressed_request_counts_with_its_decoder() {
+    let server = HttpServer::leader(reply_by_cost).await;
+    let never = StreamBody::new(pending::<Result<Frame<Bytes>, Status>>());
+    let request = Request::post("/v1/permits").header("host", "127.0.0.1:7600").header(JSON.0, JSON.1);
+    let request = request.header("content-encoding", "gzip").body(Body::new(never)).unwrap();
+    let first_reservation = async {
+        while server.node.state.memory.reserved() == 0 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        server.node.state.memory.reserved()
+    };
+    tokio::select! {
+        answer = server.services.clone().oneshot(request) => panic!("{answer:?}"),
+        // The decoder's window alone has 32 KiB.
+        reserved = first_reservation => assert!(reserved > 32 << 10, "{reserved}"),
+    }
 }
