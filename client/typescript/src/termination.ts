@@ -5,6 +5,7 @@
 // exists only while a client holds slots and the program has no listener of its own.
 import { backgroundTimer } from "./abort.js";
 import { ownTurn } from "./event-loop.js";
+import { warn } from "./log.js";
 
 /** Signals within this many milliseconds count as one, because `timeout` signals both a process and its group. */
 const SAME_SIGNAL_WITHIN = 500;
@@ -96,7 +97,9 @@ class Intake {
 
   /** Counts a request that has arrived after SIGTERM. */
   countStopped(): void {
-    if (++this.#stopped > this.#peak) this.#overrun.resolve();
+    if (++this.#stopped <= this.#peak) return;
+    warn("intake", "giving up the running calls, because this program keeps taking work after SIGTERM");
+    this.#overrun.resolve();
   }
 }
 

@@ -97,6 +97,8 @@ async def _drain_and_die() -> None:
         cluster.background.is_ending = cluster.background.is_killed = True
     drained = asyncio.create_task(_all(cluster.background.drain(cluster.config.drain) for cluster in clusters))
     await asyncio.wait([drained, asyncio.create_task(intake.overrun.wait())], return_when=asyncio.FIRST_COMPLETED)
+    if not drained.done():
+        log.warning("giving up the running calls, because this program keeps taking work after SIGTERM")
     on_sigterm.end_drain()
     await _all(_give_back_and_close(cluster) for cluster in clusters)
     sigterm.die()
