@@ -25,7 +25,7 @@ use tracing::{Instrument, info_span};
 
 use super::{
     PREFIX_BYTES, list_bound,
-    permit::{Permits, is_counted},
+    permit::{Permits, is_counted, shared_result_bytes},
     rpc::{finish_rpc, timeout},
     unary_codec::{ResponseBody, decode_request, read_body},
 };
@@ -274,7 +274,9 @@ async fn acquire_on_fast_path(
         Some(bytes) => decode_request(bytes)?,
         None => finish_rpc(node, "AcquirePermit", Err(ApiError::no_memory_for_call()))?.into_inner(),
     };
-    if !is_counted(&message) {
+    if is_counted(&message) {
+        reservation.grow_by(shared_result_bytes(&message));
+    } else {
         reservation.resize(0);
     }
     let (metadata, message, _) = permits.acquire(metadata, remote_peer, message).await?.into_parts();

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use futures_util::FutureExt;
 use prost::Message;
 use tollgate_definitions::message::Invalid;
-use tollgate_limiter::{Acquire, CallTarget, Command};
+use tollgate_limiter::{Acquire, CallTarget, Command, ResultBytes};
 use tollgate_net::accept::RemotePeer;
 use tollgate_proto::v1::{self, permit_service_server::PermitService};
 use tollgate_replica::{
@@ -246,15 +246,21 @@ pub(super) fn reserve_for_requests<'r>(
     node: &Node,
     requests: impl Iterator<Item = &'r v1::AcquirePermitRequest>,
 ) -> (Reservation, bool) {
-    let counted = requests.filter(|request| is_counted(request)).count();
+    let counted = requests.filter(|request| is_counted(request));
+    let bytes = counted.map(|request| CALL_BYTES + shared_result_bytes(request)).sum();
     let mut reservation = node.memory.reservation(Purpose::Permits, bearer::rights().token());
-    let has_room = reservation.try_resize(counted * CALL_BYTES);
+    let has_room = reservation.try_resize(bytes);
     (reservation, has_room)
 }
 
 /// Whether a decoded request counts against the memory budget.
 pub(super) fn is_counted(request: &v1::AcquirePermitRequest) -> bool {
     acquire::max_wait(request).is_zero()
+}
+
+/// What the response to a request may need for the result of another request's call.
+pub(super) fn shared_result_bytes(request: &v1::AcquirePermitRequest) -> usize {
+    if request.coalesce_key.is_empty() { 0 } else { ResultBytes::MAX }
 }
 
 /// Asks the leader to decide one permit request. Rarely used branches box their futures, to keep this

@@ -33,6 +33,7 @@ use crate::{
         acquire::{AcquireParser, max_wait},
         permit,
     },
+    memory_budget::Purpose,
     node::Node,
     router::RoutedCall,
     status::ApiError,
@@ -52,7 +53,8 @@ pub fn serve(
     earlier_attempts: u32,
     traced: TracedCalls,
 ) -> Answers {
-    let in_flight = StreamCalls::new(traced);
+    let unsent_memory = node.memory.reservation(Purpose::Batch, bearer::rights().token());
+    let in_flight = StreamCalls::new(traced, unsent_memory);
     let state = StreamState {
         node: node.clone(),
         stopping: node.stopping.clone(),

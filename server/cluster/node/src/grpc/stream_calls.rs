@@ -15,6 +15,7 @@ use futures_util::{
     future::{AbortHandle, Abortable, BoxFuture},
     stream::{FuturesUnordered, SelectAll},
 };
+use prost::Message;
 use tollgate_proto::v1::{self, acquire_permit_response::Decision, stream_answer::Answer, stream_call};
 use tollgate_replica::replies::Canceller;
 
@@ -24,7 +25,10 @@ use super::{
     permit::CALLS_MAX,
     stream_memory::MessageMemory,
 };
-use crate::{node::Node, open_calls::OpenCalls, router::RoutedCall, status::ApiError, traces::TracedCalls};
+use crate::{
+    memory_budget::Reservation, node::Node, open_calls::OpenCalls, router::RoutedCall, status::ApiError,
+    traces::TracedCalls,
+};
 
 /// Maximum number of calls in flight on one stream, not counting those that may wait in the queue. At the
 /// limit, the node stops reading from the stream, which gives back-pressure.
@@ -49,6 +53,8 @@ pub struct StreamCalls {
     open_calls: OpenCalls<OpenCall>,
     /// Responses that are not sent yet.
     unsent_answers: Vec<v1::StreamAnswer>,
+    /// Counts those that did not fit into the last message, because its client may never ask for the next.
+    unsent_memory: Reservation,
     traced: TracedCalls,
 }
 
@@ -65,14 +71,15 @@ enum Cancel {
 }
 
 impl StreamCalls {
-    /// Creates an empty set of calls. `traced` records a trace span for each call.
-    pub fn new(traced: TracedCalls) -> StreamCalls {
+    /// Creates an empty set of calls. `traced` records a trace span for each call. `unsent_memory` is empty.
+    pub fn new(traced: TracedCalls, unsent_memory: Reservation) -> StreamCalls {
         let open_calls = OpenCalls::new(OPEN_MAX, WAITING_MAX);
         StreamCalls {
             batches: SelectAll::new(),
             single: FuturesUnordered::new(),
             open_calls,
             unsent_answers: Vec::new(),
+            unsent_memory,
             traced,
         }
     }
@@ -169,6 +176,8 @@ impl StreamCalls {
     pub async fn next(&mut self) -> Vec<v1::StreamAnswer> {
         poll_fn(|context| self.poll_responses(context)).await;
         let for_later_messages = self.unsent_answers.split_off(count_fitting(&self.unsent_answers));
+        let bytes = for_later_messages.iter().map(|answer| size_of_val(answer) + answer.encoded_len());
+        self.unsent_memory.resize(bytes.sum());
         mem::replace(&mut self.unsent_answers, for_later_messages)
     }
 

@@ -64,6 +64,9 @@ const TOKEN_SHARE_FACTOR: usize = 3;
 /// so two tokens share a counter only if this many were created between them.
 const TOKEN_COUNTERS: usize = 16_384;
 
+/// How often a stream that waits for room looks again.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_nanos(OVERLOADED_RETRY_AFTER.0);
+
 /// How often the node looks whether it has refused other calls than permit requests.
 const REFUSALS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -72,9 +75,9 @@ const REFUSALS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub enum Purpose {
     /// Permit requests.
     Permits,
-    /// The message or the response of `AcquirePermits`.
+    /// The message or the response of `AcquirePermits`, or the responses of a stream.
     Batch,
-    /// The messages of a stream, in which releases travel too. They wait for room instead of failing, so they
+    /// The requests of a stream, in which releases travel too. They wait for room instead of failing, so they
     /// leave a quarter of it to single calls.
     Stream,
     /// Any other call.
@@ -210,7 +213,7 @@ impl Reservation {
     /// Changes the reservation to `bytes`, as soon as there is room.
     pub async fn resize_when_free(&mut self, bytes: usize) {
         while self.must_wait_for(bytes) {
-            sleep(Duration::from_nanos(OVERLOADED_RETRY_AFTER.0)).await;
+            sleep(ROOM_CHECK_INTERVAL).await;
         }
         self.resize(bytes);
     }
@@ -234,6 +237,11 @@ impl Reservation {
     /// What the memory is reserved for.
     pub fn purpose(&self) -> Purpose {
         self.purpose
+    }
+
+    /// Adds `bytes` to the reservation, even if the room overflows.
+    pub fn grow_by(&mut self, bytes: usize) {
+        self.resize(self.bytes + bytes);
     }
 
     /// Gives back `bytes` of the reservation.

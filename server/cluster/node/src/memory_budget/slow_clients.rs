@@ -20,7 +20,9 @@ use tollgate_net::accept::RemotePeer;
 use tonic::{Status, body::Body};
 use tracing::warn;
 
-use super::{BUFFER_FACTOR, MemoryBudget, OTHERS_BYTES, PERMITS_BYTES, Purpose, Reservation};
+use super::{
+    BUFFER_FACTOR, MemoryBudget, OTHERS_BYTES, PERMITS_BYTES, Purpose, ROOM_CHECK_INTERVAL, Reservation,
+};
 
 /// How long a request may take to arrive while its room is short. It is then refused, and can be retried.
 const ARRIVAL_MAX: Duration = Duration::from_secs(2);
@@ -72,7 +74,9 @@ type Watchdog = AbortOnDropHandle<()>;
 impl Reservation {
     /// Counts every part of a response from when it is produced until the connection has sent it.
     pub fn count_response(self, body: Body, client: Option<RemotePeer>) -> Body {
-        Body::new(CountedBody { body, template: self, client })
+        // A stream's unread responses must not take the room of other clients' releases.
+        let purpose = if self.purpose == Purpose::Stream { Purpose::Batch } else { self.purpose };
+        Body::new(CountedBody { body, template: self.budget.reservation(purpose, self.token), client })
     }
 
     /// Makes the reservation that of the response `bytes`, until the connection has sent and dropped them.
@@ -120,6 +124,10 @@ impl IncompleteMessage {
     /// Waits until there is room for the `length` bytes that have arrived. Until then the stream is not read,
     /// and flow control holds back its client.
     pub async fn wait_for_room(&mut self, length: usize) {
+        // Only unread responses overfill this room, and even a refusal would add to them.
+        while length > 0 && self.reservation.budget.permits.reserved() > Purpose::Batch.limit() {
+            sleep(ROOM_CHECK_INTERVAL).await;
+        }
         self.reservation.resize_when_free(BUFFER_FACTOR * length).await;
     }
 

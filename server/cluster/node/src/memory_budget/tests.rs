@@ -28,6 +28,11 @@ impl MemoryBudget {
         reservation
     }
 
+    /// The bytes that are reserved in the room of `purpose`.
+    pub(crate) fn reserved_for(&self, purpose: Purpose) -> usize {
+        self.room(purpose).reserved()
+    }
+
     /// The bytes that are reserved in both rooms.
     pub(crate) fn reserved(&self) -> usize {
         self.permits.reserved() + self.others.reserved()

@@ -19,7 +19,7 @@ fn seconds(seconds: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds, nanos: 0 })
 }
 
-fn coalesced(key: &str) -> v1::AcquirePermitRequest {
+pub(super) fn coalesced(key: &str) -> v1::AcquirePermitRequest {
     v1::AcquirePermitRequest { coalesce_key: key.into(), ..request_with_cost(1) }
 }
 
@@ -29,7 +29,7 @@ fn release_with_result(result: &[u8]) -> v1::ReleasePermitRequest {
 }
 
 /// A replica that answers every request with a shared result of the maximum size.
-fn reply_with_largest_result(_: &Call) -> ScriptedReply {
+pub(super) fn reply_with_largest_result(_: &Call) -> ScriptedReply {
     let bytes = ResultBytes::new(&[7; RESULT_BYTES_MAX]).unwrap();
     let answer = Box::new(Ok(CommandOutcome::Shared(SharedResult { bytes, age: Nanos::from_secs(3) })));
     Some(Ok(Reply::Command { result: answer, waited: Nanos::from_secs(2) }))

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use tollgate_limiter::ResultBytes;
 use tonic::Code;
 use tonic_types::StatusExt;
 use v1::{acquire_permit_result::Result as RequestResult, stream_call};
 
 use super::{
+    coalesce::{coalesced, reply_with_largest_result},
     stream::{acquire_call, message, open_stream, read_answers},
     *,
 };
@@ -97,6 +99,29 @@ async fn a_short_message_of_a_stream_waits_while_streams_have_no_room() {
 
     drop(full);
     assert_eq!(read_answers(&mut answers, 1).await[&1], "p0-1");
+}
+
+#[tokio::test]
+async fn the_unread_results_of_a_stream_count_among_the_permit_requests() {
+    let node = TestNode::leader(reply_with_largest_result).await;
+    let (sender, mut answers) = open_stream(&node).await;
+    sender.send(message((0..1_000).map(|id| acquire_call(id, coalesced("k"))).collect())).await.unwrap();
+    let first = answers.message().await.unwrap().unwrap().answers.len();
+    // The results have 16 MB, of which flow control lets a few pass.
+    assert!(node.state.memory.reserved_for(Purpose::Permits) > 8_000_000);
+    assert_eq!(node.state.memory.reserved_for(Purpose::Other), 0);
+
+    read_answers(&mut answers, 1_000 - first).await;
+    until_reserved(&node, 0).await;
+}
+
+#[tokio::test]
+async fn a_request_reserves_room_for_the_result_that_it_may_share() {
+    let node = TestNode::leader(never_reply).await;
+    let mut permits = node.permits();
+    let request = with_long_deadline(coalesced("k"));
+    let _open = tokio::spawn(async move { permits.acquire_permit(request).await.is_ok() });
+    until_reserved(&node, CALL_BYTES + ResultBytes::MAX).await;
 }
 
 #[tokio::test]
