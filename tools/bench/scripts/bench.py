@@ -17,7 +17,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--against", metavar="BINARY", type=Path, help="compare with another build, row by row")
-    mode.add_argument("--peers", action="store_true", help="compare with Valkey, Gubernator, etcd, Redis, throttlecrab and a bare gRPC server")
+    mode.add_argument("--peers", action="store_true", help="compare with other systems, and with a bare gRPC server")
     mode.add_argument("--cores", action="store_true", help="measure processor time by thread, and project it to more cores")
     add = parser.add_argument
     add("--only", metavar="TEXT", default="", help="only the rows of the table whose name contains this")
