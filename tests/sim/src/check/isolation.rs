@@ -15,12 +15,17 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     let operations = history.operations();
     let resources = resources_of_permits(history, &operations);
     let mut request_ids = RequestIds::default();
+    // Record all requests first, because a later request can overtake an earlier one.
+    for operation in &operations {
+        if let Command::Acquire(acquire) = &operation.call.command {
+            request_ids.record(operation.client, acquire);
+        }
+    }
     for operation in operations.iter().chain(&history.foreign_permit_operations()) {
         // A bearer is a client's access token.
         let Some(bearer) = history.bearers.get(&operation.client) else { continue };
         let violation = match &operation.call.command {
             Command::Acquire(acquire) => {
-                request_ids.record(operation.client, acquire);
                 let id_has_one_body = request_ids.has_one_body(operation.client, acquire);
                 check_request(bearer, acquire, id_has_one_body, operation, verdict)
             }
