@@ -12,8 +12,8 @@ GENERATED = {f"reference/{name}.md" for name in ("commands", "errors", "grpc", "
 WORDS_MAX = {
     "The Tollgate manual": 1_750,
     "Permits in your code": 8_710,
-    "Run the cluster": 12_830,
-    "Reference of the cluster": 13_620,
+    "Run the cluster": 12_800,
+    "Reference of the cluster": 13_650,
     "The proxy": 13_745,
     "Deferred calls and imports": 4_995,
     "For contributors": 6_820,
