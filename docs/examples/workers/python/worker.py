@@ -18,7 +18,7 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
 
-import anyio
+import anyio.lowlevel
 import grpc
 import httpx
 from tollgate.v1 import permit_pb2 as pb
@@ -194,7 +194,7 @@ def vendor(_process_id: int) -> tuple[httpx.AsyncClient, asyncio.AbstractEventLo
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, daemon=True).start()
     # httpx runs on anyio, which loads its code on first use. Under a permit, that would make the first call late.
-    asyncio.run_coroutine_threadsafe(anyio.sleep(0), loop).result()
+    asyncio.run_coroutine_threadsafe(anyio.lowlevel.checkpoint(), loop).result()
     # httpx retries nothing. A redirect would be a second call without a permit, and no call may queue for a connection.
     timeout, limits = httpx.Timeout(None, connect=10), httpx.Limits(max_connections=None)
     return httpx.AsyncClient(follow_redirects=False, timeout=timeout, limits=limits), loop
