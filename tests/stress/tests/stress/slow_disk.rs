@@ -33,8 +33,11 @@ async fn a_leader_with_a_hung_disk_transfers_leadership_and_logs_the_reason() {
 #[tokio::test]
 async fn a_failed_fsync_stops_the_node_with_its_file_and_cause_and_a_restart_recovers_it() {
     let mut nodes = Processes::start_with_slow_sync().await;
-    let client = nodes.client();
-    let failing = nodes.leader().await % 3 + 1;
+    let leader = nodes.leader().await;
+    let failing = leader % 3 + 1;
+    // A call through the failing node would end with it.
+    let client =
+        Client::connect([nodes.client_address(leader)]).expect("an address").with_deadline(WAIT_TIMEOUT);
     nodes.fail_syncs(failing);
     client.resources().create(unlimited_resource("vendor")).await.expect("the resource is created");
     wait_for_log(&nodes, failing, ".raftlog cannot be synced: Input/output error").await;
@@ -52,6 +55,16 @@ async fn a_failed_fsync_stops_the_node_with_its_file_and_cause_and_a_restart_rec
     nodes.restart(failing);
     nodes.kill(failing % 3 + 1);
     let _permit = client.acquire("vendor").await.expect("a permit");
+}
+
+/// Waits for a line of the node's metrics, which follow its status at the next tick.
+async fn wait_for_metric(nodes: &Processes, id: u64, line: &str) {
+    let appears = async {
+        while !get(nodes, id, "metrics").await.text().await.expect("the metrics").contains(line) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, appears).await.expect(line);
 }
 
 #[tokio::test]
@@ -77,8 +90,7 @@ async fn a_follower_with_a_very_slow_disk_is_named_under_load_and_stays_ready_bu
     timeout(WAIT_TIMEOUT, named).await.expect("the slow disk is named");
 
     assert_eq!(get(&nodes, slow, "readyz").await.status(), 200);
-    let metrics = get(&nodes, leader, "metrics").await.text().await.expect("the metrics");
-    assert!(metrics.contains(&format!("tollgate_member_disk_slow{{member=\"{slow}\"}} 1")), "{metrics}");
+    wait_for_metric(&nodes, leader, &format!("tollgate_member_disk_slow{{member=\"{slow}\"}} 1")).await;
     let refusal = client.cluster().transfer(slow).await.expect_err("the transfer is refused");
     assert!(
         matches!(refusal, Error::Conflict { .. }) && refusal.to_string().contains("its disk"),
@@ -113,8 +125,7 @@ async fn a_follower_with_a_hung_disk_is_unhealthy_and_accepts_tokens_only_withou
     assert!(view.members.iter().all(|member| member.is_stalled == (member.id == hung)), "{view:?}");
     assert_eq!(get(&nodes, hung, "readyz").await.status(), 503);
     assert_eq!(get(&nodes, hung, "livez").await.status(), 200);
-    let metrics = get(&nodes, leader, "metrics").await.text().await.expect("the metrics");
-    assert!(metrics.contains(&format!("tollgate_member_stalled{{member=\"{hung}\"}} 1")), "{metrics}");
+    wait_for_metric(&nodes, leader, &format!("tollgate_member_stalled{{member=\"{hung}\"}} 1")).await;
     assert_eq!(ask_for_leader(&nodes, &revoked).await, 503);
 
     // The revocation is in the node's log, but the node has not applied it.
