@@ -57,7 +57,7 @@ const WITHOUT_LEADER: [&str; 3] = [
     "/tollgate.v1.BackupService/ExportBackup",
 ];
 
-/// What a call needs in addition to [`CALL_BYTES`] if it comes through the HTTP routes.
+/// The memory that a call needs in addition to [`CALL_BYTES`] if it comes through the HTTP routes.
 const HTTP_ROUTE_BYTES: usize = 6 << 10;
 
 /// All gRPC services of the client port.
@@ -195,8 +195,8 @@ impl Services {
     }
 }
 
-/// What a call needs with a short message. Clients speak gRPC over HTTP/2, so any other version marks a call
-/// from this node's HTTP routes.
+/// The memory that a call needs with a short message. Clients speak gRPC over HTTP/2, so any other version
+/// marks a call from this node's HTTP routes.
 fn call_bytes(version: Version) -> usize {
     if version == Version::HTTP_2 { CALL_BYTES } else { CALL_BYTES + HTTP_ROUTE_BYTES }
 }

@@ -258,7 +258,7 @@ pub(super) fn is_counted(request: &v1::AcquirePermitRequest) -> bool {
     acquire::max_wait(request).is_zero()
 }
 
-/// What the response to a request may need for the result of another request's call.
+/// The bytes that a response may need for the shared result of another request's call.
 pub(super) fn shared_result_bytes(request: &v1::AcquirePermitRequest) -> usize {
     if request.coalesce_key.is_empty() { 0 } else { ResultBytes::MAX }
 }

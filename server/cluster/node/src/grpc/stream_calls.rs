@@ -53,7 +53,7 @@ pub struct StreamCalls {
     open_calls: OpenCalls<OpenCall>,
     /// Responses that are not sent yet.
     unsent_answers: Vec<v1::StreamAnswer>,
-    /// Counts those that did not fit into the last message, because its client may never ask for the next.
+    /// Counts the responses that did not fit into the last message, because the client may stop reading.
     unsent_memory: Reservation,
     traced: TracedCalls,
 }

@@ -10,7 +10,8 @@ use crate::{
     node::Node,
 };
 
-/// What a renewal or a release on a stream needs besides its message. It has no HTTP/2 stream and no task.
+/// The memory that a renewal or a release on a stream needs besides its message. It has no HTTP/2 stream and
+/// no task.
 const STREAM_CALL_BYTES: usize = 1 << 10;
 
 /// The reservations of a message, which last until all its calls that do not wait have their responses. Its

@@ -1,7 +1,7 @@
 //! One bound on the memory of a node's calls in progress, over gRPC, Connect and HTTP.
 //!
-//! A call holds a [`Reservation`] from its first poll until its response is sent. The reservation follows
-//! what the call may need next: the bytes that have arrived, then the memory to decode them, then its
+//! A call holds a [`Reservation`] from its first poll until its response is sent. The reservation follows the
+//! memory that the call may need next: the bytes that have arrived, then the memory to decode them, then its
 //! requests, and at last its response. A call that cannot grow its reservation fails with `OVERLOADED`,
 //! before it has had any effect. Idle streams reserve nothing, and neither do requests with a `max_wait` once
 //! they are decoded, because the queue has its own bounds.
@@ -35,8 +35,9 @@ use tollgate_replica::handle::OVERLOADED_RETRY_AFTER;
 pub use self::slow_clients::IncompleteMessage;
 use crate::metrics::{Metrics, RoomLabels};
 
-/// What one call needs with a short message, including its HTTP/2 stream and its task. A permit request in a
-/// batch or a stream needs less, but counts the same, because it takes as much of the leader's time.
+/// The memory that one call needs with a short message, including its HTTP/2 stream and its task. A permit
+/// request in a batch or a stream needs less, but counts the same, because it takes as much of the leader's
+/// time.
 pub const CALL_BYTES: usize = 10 << 10;
 
 /// The memory for each byte of a message that is still arriving. Buffers grow by doubling.
@@ -70,7 +71,7 @@ const ROOM_CHECK_INTERVAL: Duration = Duration::from_nanos(OVERLOADED_RETRY_AFTE
 /// How often the node looks whether it has refused other calls than permit requests.
 const REFUSALS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What memory is reserved for. That decides the room, and how full it may get.
+/// The kind of call for which memory is reserved. It decides the room, and how full it may get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Permit requests.
@@ -234,7 +235,7 @@ impl Reservation {
         self.bytes = bytes;
     }
 
-    /// What the memory is reserved for.
+    /// The kind of call for which the memory is reserved.
     pub fn purpose(&self) -> Purpose {
         self.purpose
     }

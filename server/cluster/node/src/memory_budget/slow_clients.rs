@@ -31,7 +31,7 @@ const ARRIVAL_MAX: Duration = Duration::from_secs(2);
 /// Its connection is then closed, because nothing else frees what the connection has buffered.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// What an unsent response needs besides its bytes: its HTTP/2 stream and its task.
+/// The memory that an unsent response needs besides its bytes: its HTTP/2 stream and its task.
 const RESPONSE_BYTES: usize = 3 << 10;
 
 impl MemoryBudget {

@@ -21,11 +21,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use crate::threads::backlog::Backlog;
 
-/// What a connection reads in an ordinary turn: at most some hundred calls.
+/// The bytes that a connection reads in an ordinary turn: at most some hundred calls.
 const TURN_BYTES: usize = 16 << 10;
 
-/// What a connection reads while [`UNSTARTED_MAX`] calls wait for their start. It is not zero, so that a
-/// flood on other connections never shuts out a release or a heartbeat.
+/// The bytes that a connection reads while [`UNSTARTED_MAX`] calls wait for their start. It is not zero, so
+/// that a flood on other connections never shuts out a release or a heartbeat.
 const SHORT_TURN_BYTES: usize = 256;
 
 /// Turns that bring no new call are in the middle of a large message, and double up to this size.

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-/// What a socket holds at most, roughly. A connection that has read this much has read all that waited when
-/// its backlog began. So a client that merely keeps its connection busy causes no lag.
+/// Roughly the most bytes that a socket holds. A connection that has read this much has read all that waited
+/// when its backlog began. So a client that merely keeps its connection busy causes no lag.
 const SOCKET_BYTES: usize = 2 << 20;
 
 thread_local! {

@@ -1,4 +1,4 @@
-//! What each kind of call reserves of the memory budget, and how it is refused.
+//! Tests the reservation and the refusal of each kind of call.
 
 use std::time::Duration;
 

@@ -23,7 +23,7 @@ use crate::{
 /// How long the rest of a refused body may take to arrive over HTTP/1.
 const DISCARD_MAX: Duration = Duration::from_secs(1);
 
-/// What a gzip decoder needs: its window, its tables and a buffer.
+/// The memory of a gzip decoder: its window, its tables and a buffer.
 const DECODER_BYTES: usize = 48 << 10;
 
 /// Reads a request body of at most [`MESSAGE_BYTES_MAX`] bytes, and returns it with its reservation.
