@@ -294,6 +294,8 @@ impl LogVersion {
     pub const HISTORY_COUNTS_GIVEN_UP_CALLS: LogVersion = LogVersion(12);
     /// A pause can state that it must not shorten an operator's pause.
     pub const PAUSES_CAN_REFUSE_TO_SHORTEN: LogVersion = LogVersion(12);
+    /// If the use by others fills a limit that was just edited, a probe may go at once.
+    pub const EDITS_ALLOW_A_PROBE: LogVersion = LogVersion(12);
 }
 
 impl Default for LogVersion {

@@ -33,7 +33,7 @@ impl Limits {
         if at.log_version >= LogVersion::EDITS_PRESERVE_USAGE {
             self.inherit_usage(old_uses, &predecessors, at);
         }
-        self.restore_use_by_others(by_others, at.now);
+        self.restore_use_by_others(by_others, at);
     }
 
     /// Replaces the definition. A limit that stays, even under a new name, keeps its state and is never

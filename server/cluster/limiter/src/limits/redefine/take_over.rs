@@ -44,7 +44,7 @@ impl Limits {
             .filter(|(old_index, _)| is_removed(*old_index, &predecessors))
             .map(|(_, past)| past);
         self.remember_dropped_limits(dropped_now.chain(dropped_earlier), at.now);
-        self.restore_use_by_others(by_others, at.now);
+        self.restore_use_by_others(by_others, at);
     }
 
     /// For each limit of `definition`, the position of the old limit whose counters it inherits.
