@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use tollgate_proto::v1::{
-    Blocker, CounterFigures, GetResourceUsageResponse, HeldSlot, Limit, LimitFigures, Scope, limit::Kind,
+    Blocker, CounterFigures, GetResourceUsageResponse, Limit, LimitFigures, Scope, limit::Kind,
 };
 
 use super::{
@@ -23,6 +23,9 @@ use crate::text::{
 /// A limit with at least this period is a quota.
 pub(super) const QUOTA_PERIOD: Duration = Duration::from_secs(86_400);
 
+/// A call is overdue once it has run this many times as long as the longest recent call.
+const OVERDUE_FACTOR: u32 = 2;
+
 pub const QUOTA_ADVICE: &str = "Stop the work that can wait, or raise the vendor's plan and the limit.";
 
 /// One obstacle (a reason why requests wait) for each full limit. Skips shadow limits, which count calls but
@@ -41,7 +44,7 @@ pub fn obstacles(usage: &GetResourceUsageResponse, is_held_back: bool) -> Vec<Ob
         let has_blocked_callers = callers_wait || denies_callers(limit, usage, has_background_work);
         let calls_run =
             has_grants && !is_held_back && !has_blocked_callers && (has_room_soon || has_background_work);
-        let if_full = obstacle_if_full(limit, figures, &usage.held, calls_run);
+        let if_full = obstacle_if_full(limit, figures, usage, calls_run);
         let of_limit = obstacle_if_crowded(limit, figures).into_iter().chain(if_full);
         obstacles.extend(of_limit.map(|obstacle| obstacle.with_limit(&limit.name)));
     }
@@ -133,7 +136,7 @@ fn obstacle_if_crowded(limit: &Limit, figures: &LimitFigures) -> Option<Obstacle
 fn obstacle_if_full(
     limit: &Limit,
     figures: &LimitFigures,
-    held_slots: &[HeldSlot],
+    usage: &GetResourceUsageResponse,
     calls_run: bool,
 ) -> Option<Obstacle> {
     if !matches!(limit.scope(), Scope::Resource | Scope::Unspecified) {
@@ -156,23 +159,26 @@ fn obstacle_if_full(
         return None;
     }
     if let Some(Kind::Concurrency(_)) = limit.kind {
-        return Some(full_slots_obstacle(limit, counter, held_slots, calls_run));
+        return Some(full_slots_obstacle(limit, counter, usage, calls_run));
     }
     Some(used_up_obstacle(limit, counter, calls_run))
 }
 
-/// The obstacle for a concurrency limit without a free slot. A slot of a call that was given up does no work,
-/// so calls then do not run at full speed.
+/// The obstacle for a concurrency limit without a free slot. Calls do not run at full speed if a slot's call
+/// was given up, or if even the youngest call is overdue, as after the death of their worker.
 fn full_slots_obstacle(
     limit: &Limit,
     counter: &CounterFigures,
-    held: &[HeldSlot],
+    usage: &GetResourceUsageResponse,
     calls_run: bool,
 ) -> Obstacle {
-    let slots = slots::explain_all_slots_held(&limit.name, counter, held);
+    let slots = slots::explain_all_slots_held(&limit.name, counter, &usage.held);
+    let longest_call = usage.times.and_then(|times| times.longest_call).map(from_wire);
+    let is_overdue = longest_call.is_some_and(|longest| slots.expected_wait > OVERDUE_FACTOR * longest);
+    let calls_run = calls_run && !slots.has_given_up_calls && !is_overdue;
     let opening = match slots.certain_wait {
         Some(wait) => format!("New calls must wait {}{}, because", human(wait), operations_suffix(limit)),
-        None => opening(limit, slots.expected_wait <= SOON, calls_run && !slots.has_given_up_calls),
+        None => opening(limit, slots.expected_wait <= SOON, calls_run),
     };
     obstacle(limit, slots.expected_wait, format!("{opening} {}", slots.reason))
 }

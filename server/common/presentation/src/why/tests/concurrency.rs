@@ -1,6 +1,6 @@
 //! The sentences about the slots of concurrency limits.
 
-use tollgate_proto::v1::{BlockedRequests, Blocker};
+use tollgate_proto::v1::{BlockedRequests, Blocker, CallTimes};
 
 use super::*;
 
@@ -45,6 +45,22 @@ fn a_full_concurrency_limit_names_the_holders_of_its_slots() {
     with_young_slot.held[0].held_for = secs(1);
     assert_eq!(explain(&with_young_slot).state, State::Limited);
     assert!(explain(&with_young_slot).sentences[0].starts_with("New calls must wait, because all 3 slots"));
+}
+
+#[test]
+fn full_slots_are_not_called_full_speed_if_all_their_calls_are_overdue() {
+    let opening = |held_for| {
+        let usage = modified_usage(|usage| {
+            let counter = CounterFigures { amount: 1, used: 1, ..CounterFigures::default() };
+            add_limit(usage, "calls", concurrency_with_slots(1), counter);
+            usage.held = vec![HeldSlot { limit: "calls".into(), held_for, ..HeldSlot::default() }];
+            usage.times =
+                Some(CallTimes { mean_wait: secs(0), longest_call: secs(2), ..CallTimes::default() });
+        });
+        explain(&usage).sentences.remove(0)
+    };
+    assert!(opening(secs(3)).starts_with("Calls run at full speed"));
+    assert!(opening(secs(8)).starts_with("New calls must wait"));
 }
 
 #[test]
