@@ -78,7 +78,7 @@ pub enum Error {
 
     /// No node could serve the request before the deadline. Nothing was changed, so retry later. `reason`
     /// comes from the last node that responded, such as `STORAGE_FULL`.
-    #[error("no node can answer: {message}")]
+    #[error("{}{message}", if reason == CLOSED { "" } else { "no node can answer: " })]
     Unavailable {
         /// A machine-readable reason code. Empty if no node could be reached, and `CLOSED` if the client was
         /// closed while the request waited.

@@ -245,7 +245,7 @@ async fn closing_a_client_releases_all_its_permits() {
 
     eventually(|| node.state().queue_length == 0).await;
     let error = waiting.await.unwrap().unwrap_err();
-    assert_eq!(error.to_string(), "no node can answer: the client was closed");
+    assert_eq!(error.to_string(), "the client was closed");
     assert_eq!(error.reason().as_deref(), Some("CLOSED"));
     assert!(!permit.is_held());
     calling.abort();
