@@ -271,6 +271,19 @@ fn lowest_level(previous: Option<&Allowance>, full: f64, feedback: &FeedbackRule
     floor
 }
 
+/// Rounds, so that a rate which a new leader has read from the log is logged again unchanged.
 pub fn micros(rate: f64) -> u64 {
-    ((rate * MICROS) as u64).max(1)
+    ((rate * MICROS).round() as u64).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_from_the_log_is_logged_again_unchanged() {
+        for logged in 4_000_000..4_100_000 {
+            assert_eq!(micros(logged as f64 / MICROS), logged);
+        }
+    }
 }
