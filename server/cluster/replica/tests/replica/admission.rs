@@ -116,6 +116,34 @@ fn replacing_a_dead_voter_completes_even_if_the_leader_crashes_halfway() {
 }
 
 #[test]
+fn a_replacement_that_a_new_leader_has_completed_holds_after_a_crash_of_all_nodes() {
+    for_each_seed(|seed| {
+        let (mut cluster, dead) = cluster_with_dead_follower(seed);
+        cluster.call_leader(admit_at_address_of(dead, 4));
+        cluster.start_empty_node(4);
+        let first = cluster.wait_for_leader();
+        cluster.run_until("the joint configuration", |cluster| cluster.replica(first).machine().is_joint());
+        cluster.crash(first);
+        cluster.run_ms(2_000);
+        cluster.restart(first);
+        cluster.run_until("the replacement", |cluster| {
+            cluster.replica(4).machine().members().removed.contains(&dead)
+        });
+        cluster.run_ms(50);
+
+        // Two of the new voters are a quorum, unless they fall back to the joint configuration.
+        let voters = member_ids(&mut cluster);
+        for &id in &voters {
+            cluster.crash(id);
+        }
+        for id in voters.into_iter().filter(|id| *id != first) {
+            cluster.restart(id);
+        }
+        cluster.acquire_permit();
+    });
+}
+
+#[test]
 fn a_member_that_is_alive_is_not_replaced() {
     for_each_seed(|seed| {
         let (mut cluster, dead) = cluster_with_dead_follower(seed);

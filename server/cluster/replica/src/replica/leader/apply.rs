@@ -42,7 +42,10 @@ impl<C> Leader<C> {
                     node.finish_commands(applied);
                 }
             },
-            EntryKind::MembershipChange => node.apply_change(committed)?,
+            EntryKind::MembershipChange => {
+                node.apply_change(committed)?;
+                self.propose_after_inherited_change(node);
+            }
         }
         node.record_digest(committed.index)?;
         // An entry of any kind may complete an earlier membership change.

@@ -249,6 +249,15 @@ impl<C> Leader<C> {
         }
     }
 
+    /// Like [`Self::propose_after_change`], for a change that has just been applied and that an earlier
+    /// leader has begun.
+    pub(super) fn propose_after_inherited_change(&self, node: &mut ReplicaState<C>) {
+        let is_in_force = self.membership.change.is_none() && !node.machine.is_joint();
+        if is_in_force && let Err(error) = node.propose_empty_entry() {
+            tracing::debug!("proposal dropped: {error}");
+        }
+    }
+
     /// Rejects the membership change that was proposed at `index`, if any. Called when Raft has replaced the
     /// entry with an empty entry, which it does while another change is pending.
     pub(super) fn refuse_dropped_change(&mut self, node: &mut ReplicaState<C>, index: u64) {
