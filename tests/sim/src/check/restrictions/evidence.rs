@@ -109,11 +109,12 @@ fn check_restriction(
             Err("more than one endpoint counts as broken")
         }
         Restriction::Pause(_) => check_pause(logged, &evidence(), verdict),
-        Restriction::Rate(rate) if rate.rate < rate.estimate => check_spacing(rate, &evidence(), verdict),
+        Restriction::Rate(rate) if is_spacing(logged) => check_spacing(rate, &evidence(), verdict),
         Restriction::Rate(_) | Restriction::Slots(_) => {
             // Relaxing or extending the last reduction keeps its decision time, and needs no new evidence. If
             // there is no earlier reduction, time zero takes its place.
-            let last_reduction = earlier.last().copied().map(decided_at).unwrap_or_default();
+            let last_reduction = earlier.iter().copied().rfind(|earlier| !is_spacing(earlier));
+            let last_reduction = last_reduction.map(decided_at).unwrap_or_default();
             let is_new_reduction = last_reduction != decided_at(logged);
             if is_new_reduction && !evidence().has_refusals_around_an_accepted_call(last_reduction) {
                 return Err("a reduction does not follow refusals, an accepted call, and further refusals");
@@ -121,6 +122,11 @@ fn check_restriction(
             check_reduction_size(logged, earlier, verdict)
         }
     }
+}
+
+/// Whether the restriction spaces calls evenly, without doubting the stated rate. That is no reduction.
+fn is_spacing(logged: &LoggedRestriction) -> bool {
+    matches!(&logged.restrict.restriction, Restriction::Rate(rate) if rate.rate < rate.estimate)
 }
 
 /// Checks that the vendor refused calls before they were spaced, and that they keep 97 % of their rate.

@@ -246,6 +246,17 @@ fn lowering_the_rate_needs_refusals_before_and_after_an_accepted_call() {
 }
 
 #[test]
+fn spacing_the_calls_does_not_use_up_the_evidence_for_a_reduction() {
+    let run = with_evidence_of_a_limit();
+    let full = 12 * ONE_CALL_PER_SECOND;
+    let spacing = ReducedRate { rate: full * 97 / 100, estimate: full, full, observed: run.observed_now() };
+    run.restrict(ALL_CALLS, Restriction::Rate(spacing))
+        .log_after_ms(1_000, release_permit(UNKNOWN_PERMIT), released())
+        .reduce_rate_to(8)
+        .passes();
+}
+
+#[test]
 fn one_reduction_may_lower_the_rate_or_slots_by_at_most_a_third() {
     // The limits are 12 calls a second and 6 slots.
     with_evidence_of_a_limit().reduce_rate_to(7).assert_violation();
