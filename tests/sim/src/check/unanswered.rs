@@ -117,7 +117,7 @@ pub(super) fn calls_unanswered_twice(history: &History) -> BTreeSet<CallId> {
     twice
 }
 
-/// The kept slots of a resource's unanswered calls. Its permits are never renewed.
+/// The kept slots of a resource's unanswered calls.
 pub(super) fn kept_slots(
     history: &History,
     resource: &ResourceName,
@@ -129,11 +129,16 @@ pub(super) fn kept_slots(
     let mut kept_slots = BTreeMap::new();
     for step in steps(history) {
         let now = step.now.cluster;
+        let slot_expiry = |lease: Nanos| now + lease + concurrency.grace + concurrency.quarantine;
         if let Some(grant) = step.new_grant_for(resource) {
             let endpoint = step.acquire().map(|acquire| &acquire.endpoint);
-            let slot_expires_at =
-                now + grant.lease.unwrap_or_default() + concurrency.grace + concurrency.quarantine;
+            let slot_expires_at = slot_expiry(grant.lease.unwrap_or_default());
             open_calls.insert(grant.permit, OpenCall { endpoint, granted_at: now, slot_expires_at });
+        }
+        if let (Command::Renew(renew), Ok(CommandOutcome::Renewed(lease))) = (step.command, step.result)
+            && let Some(call) = open_calls.get_mut(&renew.permit)
+        {
+            call.slot_expires_at = call.slot_expires_at.max(slot_expiry(*lease));
         }
         if let Command::MarkSilent { permit, .. } = step.command {
             were_silent.insert(*permit);
@@ -263,6 +268,20 @@ mod tests {
             [(true, 2_900, false), (true, 3_000, true), (false, 12_900, false), (false, 13_000, true)];
         for (interrupted, again_ms, is_valid) in cases {
             let mut run = with_unanswered_attempts(1, interrupted);
+            run.log_at_ms(again_ms, acquire("next"), permit_with_slot(3, 0));
+            if is_valid { run.passes(check) } else { run.violates("S2", check) }
+        }
+    }
+
+    #[test]
+    fn an_unanswered_call_keeps_its_slot_until_its_renewed_lease_ends() {
+        // The lease is renewed at 5 s, so it and its grace end at 16 s.
+        for (again_ms, is_valid) in [(15_900, false), (16_000, true)] {
+            let mut run = with_unanswered_attempts(0, false);
+            let release = Release::with_outcome(PermitId(2), CallOutcome::Timeout);
+            run.log_at_ms(2_000, acquire("long"), permit_with_slot(2, 0));
+            run.log_at_ms(5_000, renew_permit(2), renewed());
+            run.log_at_ms(6_000, Command::Release(Release { unanswered: true, ..release }), released());
             run.log_at_ms(again_ms, acquire("next"), permit_with_slot(3, 0));
             if is_valid { run.passes(check) } else { run.violates("S2", check) }
         }
