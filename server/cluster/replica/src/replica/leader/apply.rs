@@ -44,7 +44,7 @@ impl<C> Leader<C> {
             },
             EntryKind::MembershipChange => {
                 node.apply_change(committed)?;
-                self.propose_after_inherited_change(node);
+                self.membership.last_index_at_change = Some(node.last_index());
             }
         }
         node.record_digest(committed.index)?;

@@ -36,6 +36,8 @@ use crate::{
 /// The changes of the members that this leader has in progress.
 pub struct Membership<C> {
     change: Option<PendingChange<C>>,
+    /// Where the log ended when this leader last applied a change, which an earlier leader may have begun.
+    pub last_index_at_change: Option<u64>,
     /// A request to remove a member, which is not proposed until the remaining voters have proved that they
     /// are alive.
     removal: Option<RequestedRemoval<C>>,
@@ -69,6 +71,7 @@ impl<C> Default for Membership<C> {
     fn default() -> Self {
         Membership {
             change: None,
+            last_index_at_change: None,
             removal: None,
             registrations: Vec::new(),
             attribution: Attribution::default(),
@@ -202,6 +205,7 @@ impl<C> Leader<C> {
     /// old configuration, and count a removed member towards a quorum.
     pub(super) fn finish_change(&mut self, node: &mut ReplicaState<C>, index: u64) {
         self.record_change_in_force(node, index);
+        self.propose_after_change(node);
         let Some(done) = self.membership.change.take_if(|pending| pending.is_complete_at(index)) else {
             return;
         };
@@ -225,35 +229,21 @@ impl<C> Leader<C> {
         node.reply(caller, result.ok_or(ReplicaError::OutcomeUnknown));
     }
 
-    /// If the pending change has taken effect with the entry at `index`, records that, and proposes the empty
-    /// entry that will complete the change.
-    fn record_change_in_force(&mut self, node: &mut ReplicaState<C>, index: u64) {
+    /// If the pending change has taken effect with the entry at `index`, records that.
+    fn record_change_in_force(&mut self, node: &ReplicaState<C>, index: u64) {
         let Some(change) = &mut self.membership.change else { return };
-        if change.stage != Stage::Proposed || index < change.index || node.machine.is_joint() {
-            return;
+        if change.stage == Stage::Proposed && index >= change.index && !node.machine.is_joint() {
+            change.stage = Stage::InForce { last_index: node.last_index() };
         }
-        change.stage = Stage::InForce { last_index: node.last_index() };
-        self.propose_after_change(node);
     }
 
     /// Proposes an empty log entry after a membership change has taken effect, unless another entry already
     /// follows. Writing that entry makes a quorum store on disk that the change is committed. Raft drops
     /// proposals during a leadership transfer, so this is tried again if the transfer fails.
-    pub(super) fn propose_after_change(&mut self, node: &mut ReplicaState<C>) {
-        let change = self.membership.change.as_ref();
-        let last = node.last_index();
+    pub(super) fn propose_after_change(&self, node: &mut ReplicaState<C>) {
         let needs_later_entry =
-            change.is_some_and(|change| change.stage == Stage::InForce { last_index: last });
+            self.membership.last_index_at_change == Some(node.last_index()) && !node.machine.is_joint();
         if needs_later_entry && let Err(error) = node.propose_empty_entry() {
-            tracing::debug!("proposal dropped: {error}");
-        }
-    }
-
-    /// Like [`Self::propose_after_change`], for a change that has just been applied and that an earlier
-    /// leader has begun.
-    pub(super) fn propose_after_inherited_change(&self, node: &mut ReplicaState<C>) {
-        let is_in_force = self.membership.change.is_none() && !node.machine.is_joint();
-        if is_in_force && let Err(error) = node.propose_empty_entry() {
             tracing::debug!("proposal dropped: {error}");
         }
     }
