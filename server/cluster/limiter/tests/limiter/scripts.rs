@@ -141,6 +141,9 @@ scripts! {
     an_unknown_outcome_is_neither_a_success_nor_a_failure
     a_high_failure_rate_opens_a_circuit
     a_limit_is_lowered_to_the_amount_that_the_vendor_reports
+    a_limit_that_is_lowered_to_the_vendors_plan_checks_the_use_by_others_at_once
+    a_lowered_limit_checks_the_use_by_others_also_if_a_smaller_request_would_fit
+    an_edit_sends_no_probe_to_a_quota_that_others_had_already_used_up
     an_exhausted_operation_does_not_block_other_operations
     the_rate_of_a_blocked_limit_recovers_gradually
     a_report_without_a_permit_uses_its_own_labels
