@@ -11,7 +11,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 use crate::fake_node::{FakeNode, eventually, granted, node_error, permit_with_slot, rate_limited_verdict};
 
 /// Long enough for a busy machine, and short enough for a test.
-const LEASE: Duration = Duration::from_millis(1_500);
+const LEASE: Duration = Duration::from_secs(4);
 
 const MINUTE: Duration = Duration::from_secs(60);
 
