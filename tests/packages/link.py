@@ -7,15 +7,18 @@ It has this machine's C library instead of musl, which would need a second build
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 from binary import STATIC
 from release import ROOT
 
 command = ["cargo", "test", "-q", "--workspace", "--test=commands", "--no-run", "--message-format=json-render-diagnostics"]
-messages = map(json.loads, subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
+messages = [json.loads(line) for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines()]
 libraries = {
     message["target"]["name"]: file for message in messages for file in message.get("filenames", []) if file.endswith(".rlib")
 }
 externs = [f"--extern={name}={libraries[name]}" for name in ("tollgate_cli", "mimalloc")]
-search = f"-Ldependency={libraries['mimalloc'].rpartition('/')[0]}"
-subprocess.check_call(["rustc", "--edition=2024", ROOT / "server/src/main.rs", "-o", sys.argv[1], search, *externs, *STATIC])
+# Cargo builds each crate in a directory of its own.
+directories = {Path(file).parent for message in messages for file in message.get("filenames", [])}
+search = [f"-Ldependency={directory}" for directory in sorted(directories)]
+subprocess.check_call(["rustc", "--edition=2024", ROOT / "server/src/main.rs", "-o", sys.argv[1], *search, *externs, *STATIC])
