@@ -25,6 +25,7 @@ use tonic::{
     Code,
     transport::{Channel, Endpoint},
 };
+use tonic_types::StatusExt;
 
 /// The resource of all requests.
 pub const RESOURCE: &str = "vendor/account";
@@ -144,6 +145,16 @@ impl Caller {
         let began = Instant::now();
         let answer = match self.client.acquire_permits(self.batch.clone()).await {
             Ok(answer) => answer.into_inner(),
+            // A node that has no room for the message refuses the whole batch.
+            Err(status) if status.code() == Code::ResourceExhausted => {
+                counts.refused.fetch_add(BATCH_SIZE as u64, Ordering::Relaxed);
+                counts.refusal_latencies.lock().push(began.elapsed());
+                let pause = status.get_details_retry_info().and_then(|info| info.retry_delay);
+                if pause.is_none() {
+                    counts.without_retry_delay.fetch_add(1, Ordering::Relaxed);
+                }
+                return pause;
+            }
             Err(status) => {
                 counts.record_error(status.code(), || format!("{status:?}"));
                 return None;
