@@ -35,12 +35,8 @@ const OPEN_LOOP_FACTOR: f64 = 5.0;
 /// gets more samples.
 const ROUNDS_PER_EVALUATION: [usize; 3] = [1, 2, 6];
 
-/// The minimum grant rate after an overload, as a share of the rate before it.
+/// The minimum grant rate, as a share of the rate without overload.
 const GOODPUT_MIN: f64 = 0.8;
-
-/// The minimum share with too many callers. Each refused caller asks again after 50 ms, so most requests are
-/// refused, and they take about a quarter of the CPU time that unoptimised nodes and callers share.
-const CLOSED_LOOP_GOODPUT_MIN: f64 = 0.6;
 
 /// The minimum share under open-loop load. It is lower, because the load generator takes CPU time from the
 /// nodes.
@@ -218,7 +214,7 @@ impl Measurements {
 
         // Throughput must stay high, and refusals must be faster than grants.
         for (share, minimum, phase) in [
-            (closed_loop, CLOSED_LOOP_GOODPUT_MIN, "with too many callers"),
+            (closed_loop, GOODPUT_MIN, "with too many callers"),
             (open_loop, OPEN_LOOP_GOODPUT_MIN, "under open-loop load"),
             (after, GOODPUT_MIN, "after the overload"),
         ] {
