@@ -25,7 +25,8 @@ pub struct Change<'a> {
     /// The resource or template that the step names.
     pub name: &'a ResourceName,
     is_deletion: bool,
-    before: Definitions<'a>,
+    /// The definitions that were in force before the step.
+    pub before: Definitions<'a>,
     after: Definitions<'a>,
 }
 

@@ -15,6 +15,9 @@
 //! * Both requests have low priority, and the overtaking request has skipped its turn at a window because its
 //!   wait has ended.
 //!
+//! The leader orders its queue by the definitions that it has applied. So a grant that follows an edit in the
+//! log can still be ordered by the definition before the edit.
+//!
 //! `docs/reference/guarantees.md` defines S10.
 
 use std::{
@@ -90,9 +93,9 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 struct LoggedGrants<'a> {
     by_permit: BTreeMap<PermitId, GrantEntry>,
     by_request_id: BTreeMap<&'a RequestId, (GrantEntry, Step<'a>)>,
-    /// The shortest ageing time that each resource had at any of its grants.
+    /// The shortest ageing time that each resource had when any of its grants was proposed.
     shortest_ageing: BTreeMap<&'a ResourceName, Nanos>,
-    /// The permits whose resource had a window at their grant.
+    /// The permits whose resource had a window when their grant was proposed.
     with_window: BTreeSet<PermitId>,
 }
 
@@ -100,10 +103,16 @@ impl<'a> LoggedGrants<'a> {
     fn from_history(history: &'a History) -> LoggedGrants<'a> {
         let mut grants = LoggedGrants::default();
         let mut definitions = Definitions::default();
+        // The definitions before each edit, with the index of the edit's entry.
+        let mut replaced = Vec::new();
         for step in steps(history) {
-            definitions.apply(&step);
+            let index = step.log_position.index;
+            replaced.extend(definitions.apply(&step).map(|change| (index, change.before)));
             let Some((target, grant)) = step.new_grant() else { continue };
-            if let Some(resource) = definitions.get(target.resource) {
+            let pending_edits =
+                replaced.iter().rev().take_while(|(edit, _)| was_pending(history, *edit, index));
+            let possible_definitions = pending_edits.map(|(_, before)| before).chain([&definitions]);
+            for resource in possible_definitions.filter_map(|definitions| definitions.get(target.resource)) {
                 let shortest =
                     grants.shortest_ageing.entry(target.resource).or_insert(resource.queueing.ageing);
                 *shortest = (*shortest).min(resource.queueing.ageing);
@@ -111,7 +120,6 @@ impl<'a> LoggedGrants<'a> {
                     grants.with_window.insert(grant.permit);
                 }
             }
-            let index = step.log_position.index;
             let grant_entry = GrantEntry { index, term: history.term_at(index) };
             grants.by_permit.insert(grant.permit, grant_entry);
             if let Some(id) = step.acquire().and_then(|acquire| acquire.request_id.as_ref()) {
@@ -120,6 +128,19 @@ impl<'a> LoggedGrants<'a> {
         }
         grants
     }
+}
+
+/// Whether the leader had not yet applied its entry `earlier` when it proposed the entry `later`.
+fn was_pending(history: &History, earlier: u64, later: u64) -> bool {
+    let term = history.term_at(later);
+    let Some(proposed_at) = history.proposed_at(later) else { return false };
+    // A new leader applies the entries of former terms before it proposes a command.
+    history.term_at(earlier) == term
+        && !history.applied.iter().any(|applied| {
+            applied.entry.index == earlier
+                && applied.at < proposed_at
+                && history.leaders.contains(&(term, applied.node))
+        })
 }
 
 /// Groups the first attempts of requests by their counters and node. Queue order is checked only within a

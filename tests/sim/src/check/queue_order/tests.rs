@@ -8,7 +8,8 @@ use std::ops::Range;
 use super::{super::history_builder::*, *};
 use crate::history::{Call, OpId, Reply};
 use tollgate_limiter::{
-    CallScope, ClusterTime, Epoch, Observed, Priority, ProbedPause, Restrict, Restriction,
+    CallScope, ClusterTime, Epoch, LimitKind, Observed, Priority, ProbedPause, Restrict, Restriction,
+    SlidingWindow,
 };
 
 const ONE_SECOND: Nanos = Nanos::from_secs(1);
@@ -97,6 +98,26 @@ fn a_request_must_not_overtake_a_waiter_of_equal_or_higher_priority() {
     overtaking(Priority::High, ONE_SECOND, Priority::Medium).violates("S10", check);
     overtaking(Priority::Low, ONE_SECOND, Priority::Medium).passes(check);
     overtaking(Priority::Medium, Nanos::ZERO, Priority::Medium).passes(check);
+}
+
+#[test]
+fn a_request_may_skip_its_turn_until_the_leader_has_applied_the_removal_of_the_window() {
+    for (proposed_ms, is_valid) in [(15, true), (21, false)] {
+        let window = SlidingWindow { amount: 10, period: ONE_SECOND, resolution: 10 };
+        let mut run = HistoryBuilder::new(resource_with_limit(LimitKind::SlidingWindow(window)));
+        run.history.record_leader(ONLY_NODE, ONLY_TERM);
+        let a = waiting_call("a", Priority::Low);
+        let b = Call { max_wait: Nanos::ZERO, ..waiting_call("b", Priority::Low) };
+        let first = arrive_at_ms(&mut run, 5, a.clone());
+        let second = arrive_at_ms(&mut run, 10, b.clone());
+        let edit = update_from_generation(resource_with_slots(2), 1);
+        propose_and_apply_ms(&mut run, 11..20, edit, stored_generation(2));
+        propose_and_apply_ms(&mut run, proposed_ms..22, b.command, permit_with_slot(1, 0));
+        propose_and_apply_ms(&mut run, 26..30, a.command, permit_with_slot(2, 1));
+        run.reply_at_ms(25, second, Reply::Command(permit_with_slot(1, 0)));
+        run.reply_at_ms(35, first, Reply::Command(permit_with_slot(2, 1)));
+        if is_valid { run.passes(check) } else { run.violates("S10", check) }
+    }
 }
 
 #[test]
