@@ -27,7 +27,7 @@ def queue_at_full(_: str, message: dict[str, Any]) -> object:
     """Requests for the resource `full` wait for ever. The check after a cancellation finds no permit."""
     if message.get("resource") != "full":
         return None
-    return {"denied": {"reason": "DENIAL_REASON_OTHERS_WAIT"}} if "attempt" in message else Fake.HANG
+    return Fake.HANG if "maxWait" in message else {"denied": {"reason": "DENIAL_REASON_OTHERS_WAIT"}}
 
 
 @pytest.fixture
