@@ -135,12 +135,17 @@ fn was_pending(history: &History, earlier: u64, later: u64) -> bool {
     let term = history.term_at(later);
     let Some(proposed_at) = history.proposed_at(later) else { return false };
     // A new leader applies the entries of former terms before it proposes a command.
+    let leader = history.leaders.iter().find(|(led, _)| *led == term);
     history.term_at(earlier) == term
-        && !history.applied.iter().any(|applied| {
-            applied.entry.index == earlier
-                && applied.at < proposed_at
-                && history.leaders.contains(&(term, applied.node))
-        })
+        && leader.is_some_and(|(_, node)| !was_applied_before(history, *node, earlier, proposed_at))
+}
+
+/// Whether the node applied an entry before `at`. After a restart, it may apply the entry again.
+fn was_applied_before(history: &History, node: NodeId, index: u64, at: Nanos) -> bool {
+    history
+        .applied
+        .iter()
+        .any(|applied| applied.node == node && applied.entry.index == index && applied.at < at)
 }
 
 /// Groups the first attempts of requests by their counters and node. Queue order is checked only within a
@@ -303,6 +308,7 @@ impl<'a> QueueOrderChecker<'a> {
             if outcomes.any(|(command, answer)| denies(command, answer, arrival.acquire))
                 && let Some(proposed_at) = self.history.proposed.get(&(entry.index, entry.term))
                 && *proposed_at <= at
+                && !was_applied_before(self.history, arrival.node, entry.index, at)
             {
                 return true;
             }

@@ -167,10 +167,13 @@ fn a_request_may_be_overtaken_while_its_raft_proposal_is_pending() {
         let second = arrive_at_ms(&mut run, 10, b.clone());
         // From 11 ms to 20 ms, "a" is in a pending entry. That entry denies it, and it returns to the queue.
         propose_and_apply_ms(&mut run, 11..20, a.command.clone(), denied());
+        let denying_entry = run.history.applied.last().unwrap().entry.clone();
         propose_and_apply_ms(&mut run, proposed_ms..22, b.command, permit_with_slot(1, 0));
         propose_and_apply_ms(&mut run, 26..30, a.command, permit_with_slot(2, 1));
         run.reply_at_ms(25, second, Reply::Command(permit_with_slot(1, 0)));
         run.reply_at_ms(35, first, Reply::Command(permit_with_slot(2, 1)));
+        // Applying the entry again after a restart does not make it pending.
+        run.history.apply(ONE_SECOND, ONLY_NODE, denying_entry);
         if is_valid { run.passes(check) } else { run.violates("S10", check) }
     }
 }
