@@ -7,6 +7,7 @@
 
 pub mod access;
 pub mod actor;
+pub mod backoff;
 pub mod bearer;
 pub mod config;
 pub mod convert;

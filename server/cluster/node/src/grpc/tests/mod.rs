@@ -218,6 +218,7 @@ fn build_node(handle: &ReplicaHandle, presets: Presets) -> Node {
         router,
         status: handle.status(),
         memory: MemoryBudget::new(&metrics),
+        backoff: Default::default(),
         metrics,
         versions: Versions::default(),
         connectivity: Connectivity::default(),
