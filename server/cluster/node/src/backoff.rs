@@ -3,7 +3,8 @@
 //!
 //! A refused batch still costs the decoding and the result of each request, so callers that come back too
 //! soon take time from the admitted ones. The delay therefore grows while an overload lasts. It stays a
-//! fraction of that time, so that the node is not idle for long after a burst.
+//! fraction of that time, so that the node is not idle for long after a burst. The overload ends when the
+//! refusals stop, or when a batch finds the node nearly idle.
 //!
 //! Other calls always get the shortest delay, so that a worker with a short deadline gets several tries.
 
@@ -32,6 +33,11 @@ impl Backoff {
     /// Records that a permit request is refused, and returns its delay before jitter.
     pub fn refuse(&self) -> Nanos {
         self.0.lock().refuse(clock::monotonic())
+    }
+
+    /// Ends the overload, so that the next refusal gets the shortest delay.
+    pub fn reset(&self) {
+        *self.0.lock() = Overload::default();
     }
 }
 

@@ -36,6 +36,9 @@ pub(super) async fn acquire_all(
     timeout: Duration,
 ) -> Result<v1::AcquirePermitsResponse, ApiError> {
     check_count("requests", requests.len())?;
+    if node.memory.is_nearly_idle() {
+        node.backoff.reset();
+    }
     let (mut reservation, has_room) = reserve_for_requests(node, requests.iter());
     let is_admitted = |request: &v1::AcquirePermitRequest| has_room || !is_counted(request);
     let earlier_attempts = previous_attempts(metadata);

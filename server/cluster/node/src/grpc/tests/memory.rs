@@ -68,11 +68,13 @@ async fn a_full_node_refuses_the_requests_of_a_batch_one_by_one_unless_they_wait
 #[tokio::test]
 async fn a_lasting_overload_lengthens_the_retry_delay_of_batches_only() {
     let longest_first_delay = Duration::from_nanos(2 * OVERLOADED_RETRY_AFTER.0);
-    for is_node_full in [true, false] {
+    // With half of the node's room taken, it is the leader that refuses.
+    for requests_in_progress in [20_000, 10_000] {
         let full_leader =
             |_: &Call| Some(Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER }));
         let node = TestNode::leader(full_leader).await;
-        let _full = is_node_full.then(|| node.state.memory.fill(Purpose::Permits));
+        let mut others = node.state.memory.reservation(Purpose::Permits, None);
+        others.resize(requests_in_progress * CALL_BYTES);
         let refuse_batch = async || {
             let batch = v1::AcquirePermitsRequest { requests: vec![request_with_cost(1)] };
             let mut results = node.permits().acquire_permits(batch).await.unwrap().into_inner().results;
@@ -85,6 +87,9 @@ async fn a_lasting_overload_lengthens_the_retry_delay_of_batches_only() {
 
         let single = node.permits().acquire_permit(request_with_cost(1)).await.unwrap_err();
         assert!(single.get_details_retry_info().unwrap().retry_delay.unwrap() <= longest_first_delay);
+
+        drop(others);
+        assert!(refuse_batch().await <= longest_first_delay, "an idle node starts again");
     }
 }
 
