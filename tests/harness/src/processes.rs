@@ -47,14 +47,15 @@ impl Processes {
         Processes::start_in(tempfile::tempdir().expect("a temporary directory"), 1, flags).await
     }
 
-    /// Three nodes whose disks [`Processes::delay_syncs`] can slow down. Needs a C compiler.
-    pub async fn start_with_slow_sync() -> Processes {
+    /// Three nodes with these flags, whose disks [`Processes::delay_syncs`] can slow down. Needs a C
+    /// compiler.
+    pub async fn start_with_slow_sync(flags: &'static [&'static str]) -> Processes {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/slow_sync.c");
         let mut cc = Command::new("cc");
         cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(directory.path().join(SLOW_SYNC));
         assert!(cc.status().expect("a C compiler").success(), "{source} does not compile");
-        Processes::start_in(directory, 3, &[]).await
+        Processes::start_in(directory, 3, flags).await
     }
 
     async fn start_in(directory: TempDir, count: u64, flags: &'static [&'static str]) -> Processes {

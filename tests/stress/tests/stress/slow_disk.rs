@@ -16,7 +16,7 @@ const FOR_EVER: Duration = Duration::from_secs(3_600);
 
 #[tokio::test]
 async fn a_leader_with_a_hung_disk_transfers_leadership_and_logs_the_reason() {
-    let nodes = Processes::start_with_slow_sync().await;
+    let nodes = Processes::start_with_slow_sync(&[]).await;
     let client = nodes.client();
     client.resources().create(unlimited_resource("vendor")).await.expect("the resource is created");
     let old_leader = nodes.leader().await;
@@ -32,7 +32,7 @@ async fn a_leader_with_a_hung_disk_transfers_leadership_and_logs_the_reason() {
 
 #[tokio::test]
 async fn a_failed_fsync_stops_the_node_with_its_file_and_cause_and_a_restart_recovers_it() {
-    let mut nodes = Processes::start_with_slow_sync().await;
+    let mut nodes = Processes::start_with_slow_sync(&[]).await;
     let leader = nodes.leader().await;
     let failing = leader % 3 + 1;
     // A call through the failing node would end with it.
@@ -69,7 +69,7 @@ async fn wait_for_metric(nodes: &Processes, id: u64, line: &str) {
 
 #[tokio::test]
 async fn a_follower_with_a_very_slow_disk_is_named_under_load_and_stays_ready_but_cannot_take_over() {
-    let nodes = Processes::start_with_slow_sync().await;
+    let nodes = Processes::start_with_slow_sync(&[]).await;
     let client = nodes.client();
     client.resources().create(unlimited_resource("vendor")).await.expect("the resource is created");
     let leader = nodes.leader().await;
@@ -100,7 +100,8 @@ async fn a_follower_with_a_very_slow_disk_is_named_under_load_and_stays_ready_bu
 
 #[tokio::test]
 async fn a_follower_with_a_hung_disk_is_unhealthy_and_accepts_tokens_only_without_a_quorum() {
-    let mut nodes = Processes::start_with_slow_sync().await;
+    // On a busy machine, the default timeout can make the node lose its leader, and so accept tokens.
+    let mut nodes = Processes::start_with_slow_sync(&["--election-timeout", "2s"]).await;
     let client = nodes.client();
     let valid = create_administrator(&client, "valid").await;
     let revoked = create_administrator(&client, "revoked").await;
@@ -151,7 +152,7 @@ async fn a_follower_with_a_hung_disk_is_unhealthy_and_accepts_tokens_only_withou
 
 #[tokio::test]
 async fn the_log_blames_the_disks_if_all_of_them_hang() {
-    let nodes = Processes::start_with_slow_sync().await;
+    let nodes = Processes::start_with_slow_sync(&[]).await;
     // Two nodes can elect a leader while the third still creates its files. That node would never start.
     for id in 1..=3 {
         wait_until_ready(&nodes, id).await;
