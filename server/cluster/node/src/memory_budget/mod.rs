@@ -148,7 +148,7 @@ impl MemoryBudget {
         Reservation { budget: self.clone(), purpose, token, bytes: 0 }
     }
 
-    /// Whether few permit requests are in progress. Those that wait in the queue do not count.
+    /// Whether few permit requests are in progress. Requests that wait in the queue do not count.
     pub fn is_nearly_idle(&self) -> bool {
         self.permits.reserved() < NEARLY_IDLE_BYTES
     }
