@@ -7,7 +7,6 @@
 
 pub mod access;
 pub mod actor;
-pub mod backoff;
 pub mod bearer;
 pub mod config;
 pub mod convert;

@@ -11,8 +11,8 @@ use tollgate_replica::{handle::Status, members::NodeId};
 use tollgate_vendors::preset::Presets;
 
 use crate::{
-    access::Access, backoff::Backoff, definition_cache::DefinitionCache, memory_budget::MemoryBudget,
-    metrics::Metrics, router::Router, transport::connectivity::Connectivity, version::Versions,
+    access::Access, definition_cache::DefinitionCache, memory_budget::MemoryBudget, metrics::Metrics,
+    router::Router, transport::connectivity::Connectivity, version::Versions,
 };
 
 /// One node, as its services see it. Cheap to clone.
@@ -30,8 +30,6 @@ pub struct Node {
     pub metrics: Metrics,
     /// Bounds the memory of the calls in progress.
     pub memory: Arc<MemoryBudget>,
-    /// Chooses the retry delay of batches that find no room.
-    pub backoff: Backoff,
     /// The Tollgate versions of this node and of the nodes that it has been connected to.
     pub versions: Versions,
     /// The state of this node's connections to and from the other members.

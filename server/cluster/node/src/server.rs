@@ -40,7 +40,6 @@ use tollgate_net::{
 use self::{bind::Ports, port::PortsTls, standalone::ConflictCheck};
 use crate::{
     access::{Access, AccessRules, first_contact, lockout::warn_if_locked_out, port_exposure},
-    backoff::Backoff,
     config::{Config, Listen},
     http,
     memory_budget::MemoryBudget,
@@ -167,7 +166,6 @@ impl Server {
             access: Arc::new(access),
             status: replica.status(),
             memory,
-            backoff: Backoff::default(),
             metrics,
             versions,
             connectivity: transport.connectivity(),

@@ -15,8 +15,6 @@ use tollgate_replica::{
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, QuotaViolation, StatusExt};
 
-use crate::backoff::Backoff;
-
 /// The domain of every `ErrorInfo`.
 pub const DOMAIN: &str = "tollgate";
 
@@ -54,8 +52,6 @@ enum Detail {
     Conflict(Violation),
     /// How long the client should wait before it retries.
     RetryAfter(Nanos),
-    /// Like `RetryAfter`, if this node or the leader has too many calls in progress.
-    NoRoom(Nanos),
     /// The name of the exceeded quota, such as `leases` or `tokens`.
     Quota(String),
     /// The name of the queue that is full, and how long the client should wait before it retries.
@@ -104,13 +100,6 @@ impl ApiError {
         self
     }
 
-    /// If the call has found no room, takes its retry delay from `backoff`.
-    pub fn back_off(&mut self, backoff: &Backoff) {
-        if let Detail::NoRoom(delay) = &mut self.detail {
-            *delay = backoff.refuse();
-        }
-    }
-
     /// Logs and creates the error for a reply whose type does not match the call. The cause is a version
     /// mismatch or a bug.
     pub fn mismatch(reply: &impl fmt::Debug) -> ApiError {
@@ -138,7 +127,7 @@ impl ApiError {
                     .map(|violation| FieldViolation::new(clip(&violation.field), clip(&violation.problem)));
                 details.set_bad_request(fields.collect::<Vec<_>>());
             }
-            Detail::RetryAfter(delay) | Detail::NoRoom(delay) => {
+            Detail::RetryAfter(delay) => {
                 details.set_retry_info(Some(Duration::from_nanos(jittered(delay).0)));
             }
             Detail::Queue(subject, delay) => {
@@ -157,9 +146,7 @@ impl ApiError {
         let (field, retry_after) = match self.detail {
             Detail::Fields(violations) => (violations.first().map(|violation| clip(&violation.field)), None),
             Detail::Conflict(violation) => (Some(clip(&violation.field)), None),
-            Detail::RetryAfter(delay) | Detail::NoRoom(delay) | Detail::Queue(_, delay) => {
-                (None, Some(duration(jittered(delay))))
-            }
+            Detail::RetryAfter(delay) | Detail::Queue(_, delay) => (None, Some(duration(jittered(delay)))),
             Detail::None | Detail::MissingFallback(_) | Detail::Quota(_) => (None, None),
         };
         v1::CallError {
@@ -183,7 +170,6 @@ impl ApiError {
     /// The error for a call for which the [memory budget](crate::memory_budget) has no room.
     pub fn no_memory_for_call() -> ApiError {
         ApiError::overloaded("this node has too many calls in progress")
-            .with_detail(Detail::NoRoom(OVERLOADED_RETRY_AFTER))
     }
 
     /// The error for a token that has so many connections to this node that it could lock out other callers.
@@ -258,7 +244,7 @@ impl From<ReplicaError> for ApiError {
             // Clients know from this reason that the call had no effect, and that another node may serve it.
             ReplicaError::Stalled => failure(Code::Unavailable, NO_LEADER),
             ReplicaError::Overloaded { retry_after } => {
-                failure(Code::ResourceExhausted, "OVERLOADED").with_detail(Detail::NoRoom(retry_after))
+                failure(Code::ResourceExhausted, "OVERLOADED").with_detail(Detail::RetryAfter(retry_after))
             }
             ReplicaError::OutcomeUnknown | ReplicaError::LateAttempt => {
                 failure(Code::Unavailable, OUTCOME_UNKNOWN)

@@ -36,9 +36,6 @@ pub(super) async fn acquire_all(
     timeout: Duration,
 ) -> Result<v1::AcquirePermitsResponse, ApiError> {
     check_count("requests", requests.len())?;
-    if node.memory.is_nearly_idle() {
-        node.backoff.reset();
-    }
     let (mut reservation, has_room) = reserve_for_requests(node, requests.iter());
     let is_admitted = |request: &v1::AcquirePermitRequest| has_room || !is_counted(request);
     let earlier_attempts = previous_attempts(metadata);
@@ -77,9 +74,6 @@ pub(super) async fn acquire_all(
     reservation.resize(CALL_BYTES * valid_calls.iter().filter(|call| !call.may_wait()).count());
     let mut batch = Batch::send(node, valid_calls);
     collect_decisions(&mut batch, &mut traced, &mut unsent, reservation).await;
-    for failure in unsent.decisions.iter_mut().flatten().filter_map(|decision| decision.as_mut().err()) {
-        failure.back_off(&node.backoff);
-    }
     // Empty `unsent`, so that dropping it does not give back the permits that the client is about to receive.
     build_response(mem::take(&mut unsent.decisions))
 }

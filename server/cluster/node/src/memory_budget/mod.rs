@@ -49,9 +49,6 @@ pub const PROTOBUF_FACTOR: usize = 8;
 /// The room for permit requests, which holds 20,000 of them.
 const PERMITS_BYTES: usize = 20_000 * CALL_BYTES;
 
-/// With fewer permit requests in progress, the node will soon be idle.
-const NEARLY_IDLE_BYTES: usize = PERMITS_BYTES / 8;
-
 /// The room for all other calls.
 const OTHERS_BYTES: usize = 180 << 20;
 
@@ -146,11 +143,6 @@ impl MemoryBudget {
     /// Creates an empty reservation. With a `token`, it also counts against that token's share.
     pub fn reservation(self: &Arc<Self>, purpose: Purpose, token: Option<TokenId>) -> Reservation {
         Reservation { budget: self.clone(), purpose, token, bytes: 0 }
-    }
-
-    /// Whether few permit requests are in progress. Requests that wait in the queue do not count.
-    pub fn is_nearly_idle(&self) -> bool {
-        self.permits.reserved() < NEARLY_IDLE_BYTES
     }
 
     /// Returns a value that follows `lag`, and is also true while the room for heartbeats refuses calls. In

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     task::JoinSet,
-    time::{Instant, interval, sleep, timeout},
+    time::{Instant, interval, sleep},
 };
 use tollgate_harness::Processes;
 use tollgate_proto::v1::{
@@ -77,13 +77,12 @@ pub async fn run_closed_loop(cluster: &Processes, counts: &Arc<Counts>, callers:
     let mut calls = JoinSet::new();
     for mut caller in Caller::spread_over_nodes(cluster, callers) {
         let counts = counts.clone();
-        let mut stopped = stopped.clone();
+        let stopped = stopped.clone();
         calls.spawn(async move {
             while !*stopped.borrow()
                 && let Some(pause) = caller.send_batch(&counts).await
             {
-                // A pause after the end would add time in which no caller wants a permit.
-                let _ = timeout(pause, stopped.changed()).await;
+                sleep(pause).await;
             }
         });
     }

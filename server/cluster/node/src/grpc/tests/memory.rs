@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tollgate_limiter::ResultBytes;
-use tollgate_replica::handle::OVERLOADED_RETRY_AFTER;
 use tonic::Code;
 use tonic_types::StatusExt;
 use v1::{acquire_permit_result::Result as RequestResult, stream_call};
@@ -63,34 +62,6 @@ async fn a_full_node_refuses_the_requests_of_a_batch_one_by_one_unless_they_wait
     };
     assert_eq!(refusal.reason, "OVERLOADED");
     assert!(refusal.retry_after.is_some());
-}
-
-#[tokio::test]
-async fn a_lasting_overload_lengthens_the_retry_delay_of_batches_only() {
-    let longest_first_delay = Duration::from_nanos(2 * OVERLOADED_RETRY_AFTER.0);
-    // With half of the node's room taken, it is the leader that refuses.
-    for requests_in_progress in [20_000, 10_000] {
-        let full_leader =
-            |_: &Call| Some(Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER }));
-        let node = TestNode::leader(full_leader).await;
-        let mut others = node.state.memory.reservation(Purpose::Permits, None);
-        others.resize(requests_in_progress * CALL_BYTES);
-        let refuse_batch = async || {
-            let batch = v1::AcquirePermitsRequest { requests: vec![request_with_cost(1)] };
-            let mut results = node.permits().acquire_permits(batch).await.unwrap().into_inner().results;
-            let Some(RequestResult::Error(refusal)) = results.remove(0).result else { panic!("a response") };
-            Duration::try_from(refusal.retry_after.unwrap()).unwrap()
-        };
-        assert!(refuse_batch().await <= longest_first_delay);
-        let growing = async { while refuse_batch().await <= 2 * longest_first_delay {} };
-        tokio::time::timeout(Duration::from_secs(60), growing).await.expect("the delay grows");
-
-        let single = node.permits().acquire_permit(request_with_cost(1)).await.unwrap_err();
-        assert!(single.get_details_retry_info().unwrap().retry_delay.unwrap() <= longest_first_delay);
-
-        drop(others);
-        assert!(refuse_batch().await <= longest_first_delay, "an idle node starts again");
-    }
 }
 
 #[tokio::test]

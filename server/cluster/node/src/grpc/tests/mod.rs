@@ -218,7 +218,6 @@ fn build_node(handle: &ReplicaHandle, presets: Presets) -> Node {
         router,
         status: handle.status(),
         memory: MemoryBudget::new(&metrics),
-        backoff: Default::default(),
         metrics,
         versions: Versions::default(),
         connectivity: Connectivity::default(),
