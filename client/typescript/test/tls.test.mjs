@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import http2 from "node:http2";
+import { createConnection } from "node:net";
 import { networkInterfaces, tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -11,6 +12,13 @@ import { freePorts } from "./cluster.mjs";
 import { until } from "./fake.mjs";
 
 const hasIpv6 = Object.values(networkInterfaces()).some((all) => all.some(({ address }) => address === "::1"));
+
+function isListening(host, port) {
+  const socket = createConnection(port, host.replace(/[[\]]/g, ""));
+  return new Promise((resolve) => {
+    socket.once("connect", () => resolve(true)).once("error", () => resolve(false));
+  }).finally(() => socket.destroy());
+}
 
 /** Starts one node on `host`. Returns a client of it. */
 async function startSecured(t, host) {
@@ -28,6 +36,8 @@ async function startSecured(t, host) {
   });
   node.once("exit", () => rmSync(cwd, { recursive: true }));
   t.after(() => node.kill("SIGKILL"));
+  // A client that has never reached a node gives up after a few seconds, whatever its deadline.
+  await until(() => isListening(host, ports[0]));
   process.env.TOLLGATE_CA = join(cwd, "secrets/ca.pem");
   return new Client({ nodes, token: readFileSync(join(cwd, "secrets/administrator.token"), "utf8"), deadline: 60_000 });
 }
