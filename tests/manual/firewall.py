@@ -15,18 +15,23 @@ class Firewall(ExitStack):
         self.target = free_address()
         node.environment = {**node.environment, "TOLLGATE_LISTEN_PEER": self.target}
         self.listener = self.enter_context(socket.create_server(host_and_port(node.peer)))
-        # Closing would not wake the threads that use a socket.
-        self.callback(shut_down, self.listener)
-        threading.Thread(target=self.accept, daemon=True).start()
+        self.callers: list[socket.socket] = []
+        self.accepting = threading.Thread(target=self.accept, daemon=True)
+        self.accepting.start()
+        self.callback(self.cut)
 
     def cut(self) -> None:
-        self.close()
+        # Peers reconnect, so the listener must end first. Closing would not wake the threads that use a socket.
+        shut_down(self.listener)
+        self.accepting.join()
+        for caller in self.callers:
+            shut_down(caller)
 
     def accept(self) -> None:
         with suppress(OSError):
             while True:
                 caller = self.listener.accept()[0]
-                self.callback(shut_down, caller)
+                self.callers.append(caller)
                 threading.Thread(target=self.relay, args=[caller], daemon=True).start()
 
     def relay(self, caller: socket.socket) -> None:
